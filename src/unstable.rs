@@ -14,7 +14,7 @@ use crate::kv::{Blocking, History, LogEntry, Reply, ReturnPopped, SettleOffer, S
 pub use crate::net::send_queue::SendQueue;
 use crate::node::engine::Start;
 pub use crate::node::engine::{Done, Engine, EngineHost, Exit, Inputs, JoinInput};
-use crate::node::{Joining, Limit, MachineOptions, Node, Now, Queue, Replica, Settings, Summary};
+use crate::node::{Joining, Limit, MachineOptions, Node, Now, Queue, RedisMode, Replica, Settings, Summary};
 pub use crate::proxy::{Close, Discovery, Leader, LinkError, Outage, Relay, Step};
 use crate::raft::{NodeId, Raft, Ticks};
 use crate::storage::{HistoryExtent, Point};
@@ -135,8 +135,8 @@ pub fn service(node: Node, options: client::Options, seed: u64) -> Arc<Service> 
 
 /// Sets `redis.mode = "sentinel"`.
 pub fn use_sentinel_mode(settings: &mut Settings, service: &Service) {
-    settings.pins_writes = true;
-    service.set_redis_mode(client::RedisMode::Sentinel);
+    settings.redis_mode = RedisMode::Sentinel;
+    service.set_redis_mode(RedisMode::Sentinel);
 }
 
 /// Serves a connection that the listener has accepted.

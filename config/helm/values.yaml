@@ -33,6 +33,9 @@ redisMode: ""
 # With `at-least-once`, a failure repeats a popped job instead of losing it. See docs/guides/queues.md. Empty leaves the
 # cluster's setting as it is, which is `at-most-once` at first. Any other value needs an image of 0.1.6 or later.
 delivery: ""
+# The databases whose keys may be evicted when memory is full, as in [1]. See docs/guides/caches.md. Empty leaves the
+# cluster's setting as it is. Any other value needs an image of 0.1.7 or later.
+cacheDatabases: []
 # With `lease`, a node serves most reads without a round trip, but relies on its clock. See docs/guides/local-reads.md.
 # Empty means `quorum`.
 readMode: ""

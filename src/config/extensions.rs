@@ -13,9 +13,10 @@ use super::read::UserSources;
 use super::{Member, Persistence};
 use crate::base::limits::DISK_WAIT_MAX_MS;
 use crate::base::slot::SlotRange;
-use crate::client::{Directives, KEEPALIVE, LimitsByUser, RedisMode};
-use crate::kv::DeliveryKeys;
+use crate::client::{Directives, KEEPALIVE, LimitsByUser};
+use crate::kv::{DbSet, DeliveryKeys};
 use crate::net::unix::SocketFile;
+use crate::node::RedisMode;
 use crate::transport::JoinSecret;
 
 /// The default of `auth.login_timeout`: long enough to type AUTH into netcat.
@@ -39,6 +40,8 @@ pub struct Extensions {
     pub max_feature_level: Option<u32>,
     /// `cluster.delivery` and `cluster.delivery_except`.
     pub(crate) delivery: Option<DeliveryKeys>,
+    /// `cluster.cache_databases`.
+    pub(crate) cache_databases: Option<DbSet>,
     /// About values that are valid, but easily mean something else than was intended.
     pub(crate) warnings: Vec<String>,
     /// `cluster.auto_join`.
@@ -156,7 +159,7 @@ impl Extensions {
     pub(super) fn needs_restart(&self, newer: &Extensions) -> Vec<&'static str> {
         #[rustfmt::skip]
         let Extensions {
-            max_feature_level: level, delivery, auto_join, join_secret, fixed_snapshot_interval,
+            max_feature_level: level, delivery, cache_databases, auto_join, join_secret, fixed_snapshot_interval,
             is_log_size_set: has_size, history, max_resident_memory: memory, max_execution_time: time,
             is_timeout_set: is_set, tcp_keepalive, redis_mode, priority, stop_delay, slots, shard_seeds, awaits_split,
             cluster_users, unix_socket, max_lease_distance: distance, runs_abandoned_writes: runs,
@@ -174,6 +177,10 @@ impl Extensions {
             ("limits.max_execution_time", self.max_execution_time != *time),
             ("limits.request_timeout", self.is_timeout_set != *is_set),
             ("cluster.delivery", self.delivery != *delivery),
+            (
+                "cluster.cache_databases",
+                self.cache_databases != *cache_databases,
+            ),
             ("cluster.auto_join", self.auto_join != *auto_join),
             ("cluster.secret_file", self.join_secret != *join_secret),
             ("storage.snapshot_log_bytes", self.is_log_size_set != *has_size),

@@ -15,10 +15,11 @@ use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::base::platform::host_name;
 use crate::base::slot::SlotRange;
 use crate::base::units;
-use crate::client::{KEEPALIVE, KEEPALIVE_MAX, RedisMode, STANDALONE_NODE_ID_MAX};
-use crate::kv::{DeliveryKeys, DeliveryMode};
+use crate::client::{KEEPALIVE, KEEPALIVE_MAX, STANDALONE_NODE_ID_MAX};
+use crate::kv::{DATABASES_MAX, DbSet, DeliveryKeys, DeliveryMode};
 use crate::net::TlsFiles;
 use crate::net::unix::SocketFile;
+use crate::node::RedisMode;
 use crate::raft::NodeId;
 use crate::storage::{HISTORY_DEFAULT, is_inhabited, owner};
 use crate::transport::JoinSecret;
@@ -206,6 +207,7 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         "max_feature_level",
         "delivery",
         "delivery_except",
+        "cache_databases",
     ];
     let mut table = source.section("cluster", &known);
     extensions.max_feature_level = source.read(
@@ -215,6 +217,7 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         |item| u32::try_from(item.integer()?).ok().filter(|level| *level > 0),
     );
     extensions.delivery = delivery(source, &mut table, &mut extensions.warnings);
+    extensions.cache_databases = cache_databases(source, &mut table);
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
     // Procedures for the bundles of earlier releases add `join` to a file that now has `auto_join`.
@@ -241,6 +244,25 @@ fn delivery(source: &mut Source, table: &mut Table, warnings: &mut Vec<String>) 
         ),
     };
     Some(DeliveryKeys { mode: mode?, except })
+}
+
+/// Takes a list, one number, or one string as for `CONFIG SET`.
+fn cache_databases(source: &mut Source, table: &mut Table) -> Option<DbSet> {
+    let expected = format!("database numbers below {DATABASES_MAX}, such as [1, 2] or \"1 2\"");
+    let item = source.take(table, "cache_databases")?;
+    let items = item.list_len().and_then(|_| source.list(&item, &expected));
+    let text = |item: &Item| {
+        (item.integer().map(|number| number.to_string())).or_else(|| Some(item.string()?.into()))
+    };
+    let texts: Option<Vec<String>> = match &items {
+        Some(items) => items.iter().map(text).collect(),
+        None => text(&item).map(|text| vec![text]),
+    };
+    let databases = texts.and_then(|texts| DbSet::parse(&texts.join(" ").replace(',', " ")));
+    if databases.is_none() {
+        source.reject(&item, &expected);
+    }
+    databases
 }
 
 /// Takes a list, or one string as for `CONFIG SET`. Returns the patterns, separated by spaces.

@@ -95,7 +95,9 @@ pub(crate) use apply::scripts::draft::{Draft, Evaluation};
 pub(crate) use apply::scripts::prepared::Prepared;
 pub(crate) use apply::write::{Dedup, Unsupported};
 pub(crate) use commands::args::{Args, Argv, Span, err};
-pub(crate) use commands::cache::{EvictKeys, GetCacheDatabases, ReplaceMemoryLimit, SetEviction};
+pub(crate) use commands::cache::{
+    ConfigureCacheDatabases, EvictKeys, GetCacheDatabases, ReplaceMemoryLimit, SetEviction,
+};
 pub(crate) use commands::database::{Bootstrap, Select, SetSettings, flush_after_rejected_select};
 pub(crate) use commands::delivery::{DeliveryKeys, SetDelivery};
 pub(crate) use commands::functions::{AddLibraries, library_codes};

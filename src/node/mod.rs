@@ -47,7 +47,9 @@ pub use api::{
     Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Operation, Outcome, ReadMode,
     Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,
 };
-pub(crate) use api::{Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Rescue, Resources};
+pub(crate) use api::{
+    Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Protection, RedisMode, Rescue, Resources,
+};
 pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
 pub(crate) use cluster::{ClusterClients, Replication, ShardMap, is_announcement, uncovered};

@@ -15,11 +15,11 @@ use super::metrics::metrics;
 use super::{Health, Parts, Running, Saver, ServerError, departure, files, memory, resources, startup};
 use crate::base::address::is_unspecified;
 use crate::base::limits;
-use crate::client::{self, RedisMode, Service};
+use crate::client::{self, Service};
 use crate::config::{Config, Extensions, Member};
 use crate::kv::SizeLimits;
 use crate::net::{Sockets, Tls};
-use crate::node::{self, MachineOptions, Node, NodeError, Pulse, ReadMode};
+use crate::node::{self, MachineOptions, Node, NodeError, Pulse, ReadMode, RedisMode};
 use crate::raft::{self, Addresses, Membership, Window};
 use crate::storage;
 use crate::systemd::Watchdog;
@@ -307,8 +307,13 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
         scales_log: !extensions.is_log_size_set && !extensions.fixed_snapshot_interval,
         bounds_cache_history: extensions.bounds_cache_history,
         history: extensions.history,
-        pins_writes: extensions.redis_mode == RedisMode::Sentinel,
-        is_standalone: extensions.redis_mode == RedisMode::Standalone && extensions.slots.is_none(),
+        redis_mode: match extensions.redis_mode {
+            RedisMode::Standalone if extensions.slots.is_some() => RedisMode::Auto,
+            mode => mode,
+        },
+        lease_reads: config.raft.lease_reads,
+        renames_digest: extensions.directives.renames.digest(),
+        cache_databases: extensions.cache_databases,
         delays_stop: extensions
             .stop_delay
             .map_or(extensions.slots.is_some(), |delay| !delay.is_zero()),

@@ -8,7 +8,7 @@ use crate::base::platform::ProcessStats;
 use crate::client::Service;
 use crate::kv::Code;
 use crate::net::Tls;
-use crate::node::{MemoryState, Node, script_reruns};
+use crate::node::{MemoryState, Node, Protection, script_reruns};
 use crate::script;
 use crate::transport::{Counters, Transport};
 
@@ -75,8 +75,35 @@ pub(super) fn metrics(
     metrics.counters("lease_reads", help, "outcome", move || {
         source.resources().lease_reads
     });
+    register_protection(&mut metrics, node);
     register_resources(&mut metrics, node, service);
     metrics
+}
+
+fn register_protection(metrics: &mut Metrics, node: &Node) {
+    register! { metrics, node;
+        /// How many more voters can fail before the quorum is lost
+        gauge failures_tolerated = node.protection().failures_tolerated;
+        /// Settings that all members should share, and that differ
+        gauge differing_settings = node.protection().warnings.len() as u64;
+    }
+    let mut register = |name, help, label, values: fn(Protection) -> Vec<String>| {
+        let node = node.clone();
+        let read = move || Vec::from_iter(values(node.protection()).into_iter().map(|value| (value, 1)));
+        metrics.gauges(name, help, label, read);
+    };
+    register("delivery", "1 for the delivery in effect", "mode", |all| {
+        vec![all.delivery]
+    });
+    register("read_mode", "1 for this node's raft.read_mode", "mode", |all| {
+        vec![all.read_mode]
+    });
+    let help = "1 for each database whose keys may be evicted; the label can also be `all` or `none`";
+    register("evicting", help, "database", |all| match all.eviction_policy {
+        None => vec!["none".into()],
+        Some(_) if all.cache_databases.is_empty() => vec!["all".into()],
+        Some(_) => all.cache_databases.iter().map(u16::to_string).collect(),
+    });
 }
 
 /// Alerts divide `raftline_bytes` by this, so a limit on memory is converted to that unit.

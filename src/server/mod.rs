@@ -192,9 +192,11 @@ async fn serve(
     let systemd = Arc::new(Systemd::from_environment());
     systemd.status("reading the data directory");
     let stop = CancellationToken::new();
+    let mut extensions = settings.extensions.clone();
+    extensions.directives.file = extensions.directives.file.or(config_file.map(Into::into));
     let running = assemble(Parts {
         config: Arc::new(config.clone()),
-        extensions: settings.extensions.clone(),
+        extensions,
         clients: listeners.clients,
         peer: listeners.peer,
         stop: stop.clone(),

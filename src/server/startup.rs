@@ -91,7 +91,7 @@ pub(super) async fn run(
     }
     service.set_loading(false);
     // Test frameworks wait for this line of Redis's. Standard output may block.
-    spawn_blocking(|| writeln!(io::stdout(), "Ready to accept connections tcp"));
+    spawn_blocking(|| writeln!(io::stdout(), "* Ready to accept connections tcp"));
     running.await
 }
 

@@ -3,6 +3,8 @@
 use super::proto::peer as proto;
 use crate::kv::FeatureLevel;
 
+pub(crate) use proto::CommonSettings;
+
 /// The software that a node runs. Release 0.1.0 does not send this, and supports feature level 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -94,6 +96,8 @@ pub struct Report {
     /// The member is the leader, and has recently delayed writes.
     pub(crate) write_delay: Option<WriteDelay>,
     pub(crate) allowance: Allowance,
+    /// Since 0.1.7.
+    pub(crate) settings: Option<CommonSettings>,
 }
 
 /// Why a leader holds writes back. The numbers are those of the report.
@@ -237,6 +241,7 @@ impl Report {
             executing: self.executing,
             wants_commits: self.wants_commits,
             draining: self.draining,
+            settings: self.settings,
             needs_promises: self.needs_promises,
             allocation_bytes: limited(self.allowance.allocation_bytes),
             execution_bytes: limited(self.allowance.execution_bytes),
@@ -270,6 +275,7 @@ impl Report {
             executing: report.executing,
             wants_commits: report.wants_commits,
             draining: report.draining,
+            settings: report.settings,
             needs_promises: report.needs_promises,
             memory_tight: report.memory_tight,
             memory_retained: report.memory_retained,

@@ -183,11 +183,12 @@ fn later_bundles_keep_the_modes_and_the_delivery() {
     let mut it = Deployment::new();
     it.sh(
         0,
-        "raftline init --dir plain $N1; ! grep -rE 'choices|^\\[redis|^\\[raft|^delivery' plain",
+        "raftline init --dir plain $N1; ! grep -rE 'choices|^\\[redis|^\\[raft|^delivery|^cache' plain",
     );
     it.sh(
         0,
-        "raftline init --dir prod --redis-mode standalone --delivery at-least-once --read-mode lease $N1",
+        "raftline init --dir prod --redis-mode standalone --delivery at-least-once --read-mode lease \
+         --cache-databases 1,2 $N1",
     );
     it.sh(2, "raftline init --dir prod --redis-mode auto --add $N2");
     it.sh(2, "raftline init --dir prod --read-mode quorum --add $N2");
@@ -202,12 +203,13 @@ fn later_bundles_keep_the_modes_and_the_delivery() {
     assert_eq!(
         it.sh(
             0,
-            "grep -E '^(delivery|read_mode|mode) ' prod/node-2/raftline.toml"
+            "grep -E '^(delivery|cache_databases|read_mode|mode) ' prod/node-2/raftline.toml"
         ),
-        "delivery = \"at-least-once\"\nread_mode = \"lease\"\nmode = \"standalone\""
+        "delivery = \"at-least-once\"\ncache_databases = [1, 2]\nread_mode = \"lease\"\nmode = \"standalone\""
     );
     it.start(1);
     it.wait_for(&format!("{CLI} CONFIG GET delivery"), "at-least-once");
+    it.wait_for(&format!("{CLI} CONFIG GET cache-databases"), "1 2");
     it.wait_for(&format!("{CLI} CLUSTER INFO"), "cluster support disabled");
 }
 

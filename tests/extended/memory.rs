@@ -6,6 +6,7 @@ mod cache;
 mod clients;
 mod code;
 mod connections;
+mod dumps;
 mod hits;
 mod ledger;
 mod maxmemory;

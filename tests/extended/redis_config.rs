@@ -1,5 +1,7 @@
 //! Redis's configuration files and flags under the name `redis-server`, and Unix sockets.
 
+mod runtime;
+
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;

@@ -28,6 +28,9 @@
 {{- with .Values.delivery }}
   {{- $_ := set $env "RAFTLINE_CLUSTER__DELIVERY" . }}
 {{- end }}
+{{- with .Values.cacheDatabases }}
+  {{- $_ := set $env "RAFTLINE_CLUSTER__CACHE_DATABASES" (join " " .) }}
+{{- end }}
 {{- $env = mergeOverwrite $env (.Values.env | default dict) }}
 # The hash slots of each StatefulSet. One that is not listed cannot start, so it never serves in place of the data.
 apiVersion: v1

@@ -23,7 +23,7 @@ use crate::client::commands::{
 };
 
 /// The rules of one user.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rights {
     pub(super) keys: Vec<String>,
     /// The patterns of `%R~` and `%W~`.
@@ -317,7 +317,7 @@ impl Permissions {
                 grants.check_prefix(&Glob::new(pattern).prefix(), access)
             }
             ViewRead::RandomKey | ViewRead::Slot { .. } => grants.check_range(b"", None, access),
-            ViewRead::Backup { .. } => grants.check_scope(Scope::Everything),
+            ViewRead::Backup(_) => grants.check_scope(Scope::Everything),
         }
     }
 }

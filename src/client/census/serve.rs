@@ -15,8 +15,8 @@ use super::query::{Fill, Listing, Page, Query, Topic, encode_counts};
 use super::siblings::has_sibling;
 use crate::base::platform::unix_time;
 use crate::client::commands::administration::Filter;
-use crate::client::service::{Service, mode::RedisMode, quantum::Quantum};
-use crate::node::{CensusCall, TopicKind};
+use crate::client::service::{Service, quantum::Quantum};
+use crate::node::{CensusCall, RedisMode, TopicKind};
 use crate::raft::NodeId;
 
 /// A node's client IDs begin at its ID times this.

@@ -8,7 +8,7 @@ use crate::kv::{CommandInfo, spec};
 const QUIT: &str = "QUIT closes the connection";
 const AUTOMATIC: &str = "replication is automatic: manage members with RAFT ADD and RAFT REMOVE";
 const DUMP: &str = "use DUMP, and RESTORE on the other server; Redis can MIGRATE keys to raftline";
-const NO_RDB: &str = "RDB files and Redis replicas are not supported: use raftline backup, or RAFT ADD";
+const NO_RDB: &str = "Redis replicas are not supported: use RAFT ADD, or redis-cli --rdb for a dump";
 
 /// The summary follows the command's name in the error.
 const COMMANDS: &[CommandInfo] = &[

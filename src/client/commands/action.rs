@@ -61,10 +61,37 @@ pub(crate) enum ViewRead {
         /// How many keys to list; `None` counts them.
         listed: Option<u64>,
     },
+    Backup(BackupKind),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BackupKind {
     /// RAFT BACKUP.
-    Backup {
-        is_stale: bool,
-    },
+    Current,
+    /// RAFT BACKUP STALE.
+    Stale,
+    /// SYNC.
+    Dump,
+}
+
+/// What a client has announced with REPLCONF.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DumpOptions {
+    /// `capa eof`.
+    pub(crate) finds_end_mark: bool,
+    /// `rdb-only 1`.
+    pub(crate) wants_only_dump: bool,
+}
+
+impl DumpOptions {
+    pub(crate) fn add(&mut self, other: DumpOptions) {
+        self.finds_end_mark |= other.finds_end_mark;
+        self.wants_only_dump |= other.wants_only_dump;
+    }
+
+    pub(crate) fn allow_dump(self) -> bool {
+        self.finds_end_mark && self.wants_only_dump
+    }
 }
 
 /// A command that this node executes outside the log, after at most one task. In a transaction, it follows the commit.
@@ -190,6 +217,8 @@ pub(crate) enum ConnectionAction {
     SkipReply,
     /// CLIENT NO-TOUCH ON, OFF.
     NoTouch(bool),
+    /// REPLCONF.
+    DumpOptions(DumpOptions),
     /// CLIENT SETNAME.
     SetName(String),
     /// CLIENT SETINFO: `lib-name` or `lib-ver`, and its value.
@@ -253,7 +282,7 @@ impl Action {
             Action::Block(command) => command.scope(),
             Action::Read(read) => read.scope(),
             Action::Describe(describe) => Scope::Key(&describe.key),
-            Action::View(read) if matches!(**read, ViewRead::Backup { .. }) => Scope::Everything,
+            Action::View(read) if matches!(**read, ViewRead::Backup(_)) => Scope::Everything,
             Action::Local(Local::History(_)) => Scope::Everything,
             Action::View(_) => Scope::AllKeys,
             Action::Feed { prefix, .. } => Scope::Prefix(prefix),

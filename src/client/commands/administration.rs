@@ -95,6 +95,7 @@ impl Administration {
     pub(crate) fn needs_all_rights(&self) -> bool {
         match self {
             Administration::Users(query) => matches!(**query, UserQuery::Get(_) | UserQuery::DryRun(..)),
+            Administration::ConfigSet(pairs) => pairs.iter().any(|(name, _)| name == "requirepass"),
             Administration::ConfiguredUsers
             | Administration::ClientKinds
             | Administration::SlotLoaders

@@ -42,8 +42,8 @@ use administration::Administration;
 pub(crate) use crate::kv::{RangeRead, ScanStep, err, flag};
 pub(crate) use crate::node::TopicQuery;
 pub(crate) use action::{
-    Action, ConnectionAction, HistoryQuery, Kind, LibraryField, Local, Page, RetryId, Selection, TopicChange,
-    TransactionAction, ViewRead,
+    Action, BackupKind, ConnectionAction, DumpOptions, HistoryQuery, Kind, LibraryField, Local, Page,
+    RetryId, Selection, TopicChange, TransactionAction, ViewRead,
 };
 pub(crate) use command::{first_key, infos_with_tips};
 pub(crate) use entry::Entry;

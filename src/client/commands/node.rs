@@ -9,7 +9,8 @@ use crate::raft::{Addresses, NodeId};
 
 use super::administration::Administration;
 use super::{
-    Action, Args, CommandSpec, HistoryQuery, Local, Page, ViewRead, administer, err, spec, subcommand,
+    Action, Args, BackupKind, CommandSpec, HistoryQuery, Local, Page, ViewRead, administer, err, spec,
+    subcommand,
 };
 
 pub(super) const SPECS: &[CommandSpec] = &[
@@ -130,11 +131,11 @@ fn backup(args: &Args<'_>) -> Result<Action, Error> {
     if has(b"POSITION") {
         return Ok(Action::Operate(Task::Rescue(Rescue::Position)));
     }
-    let is_stale = has(b"STALE");
-    if !is_stale {
-        args.expect_len(2)?;
-    }
-    Ok(Action::View(Box::new(ViewRead::Backup { is_stale })))
+    let kind = match has(b"STALE") {
+        true => BackupKind::Stale,
+        false => args.expect_len(2).map(|()| BackupKind::Current)?,
+    };
+    Ok(Action::View(Box::new(ViewRead::Backup(kind))))
 }
 
 fn history_query(args: &Args<'_>) -> Result<Option<HistoryQuery>, Error> {

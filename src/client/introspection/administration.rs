@@ -5,9 +5,9 @@ use crate::client::Service;
 use crate::client::commands::administration::{Administration, Filter, UserQuery};
 use crate::client::commands::err;
 use crate::client::protocol::reply::{Response, map};
-use crate::client::service::{mode::RedisMode, registry::Client};
+use crate::client::service::registry::Client;
 use crate::kv::{Error, Reply, View};
-use crate::node::Outcome;
+use crate::node::{Outcome, RedisMode};
 use std::sync::Arc;
 
 /// `outcome` is that of the command's task, if it had one.

@@ -3,10 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::path::{self, PathBuf};
 use std::time::Duration;
 
+use super::directives::{self, redis_name};
 use crate::base::glob::Glob;
+use crate::base::words::printable;
 use crate::base::{lock, units};
+use crate::client::acl::auth::PasswordPolicy;
 use crate::client::commands::err;
 use crate::client::protocol::reply::value;
 use crate::client::service::{Service, options::KEEPALIVE_MAX, slowlog};
@@ -25,6 +29,11 @@ pub(crate) struct Directives {
     pub fixed: BTreeMap<&'static str, String>,
     /// The initial values of settings that can change.
     pub initial: BTreeMap<String, i64>,
+    /// The configuration file, also of `raftline serve`.
+    pub file: Option<PathBuf>,
+    /// Those without effect.
+    pub inert: BTreeMap<String, String>,
+    pub password_policy: PasswordPolicy,
     pub renames: Renames,
 }
 
@@ -32,6 +41,18 @@ impl Directives {
     /// Call it before the first connection.
     pub(crate) fn apply(&self, service: &Service) {
         service.settings.fixed.get_or_init(|| self.fixed.clone());
+        service
+            .settings
+            .password_policy
+            .get_or_init(|| self.password_policy);
+        let inert = self
+            .inert
+            .iter()
+            .filter_map(|(name, text)| directives::shown(name, text));
+        lock(&service.settings.inert).extend(inert);
+        if let Some(file) = self.file.as_ref().and_then(|file| path::absolute(file).ok()) {
+            service.settings.file.get_or_init(|| file);
+        }
         service.node.commands().set_renames(&self.renames);
         for (name, wanted) in &self.initial {
             let Some(set) = setter(name) else { continue };
@@ -240,8 +261,9 @@ pub(crate) fn matching(service: &Service, patterns: &[Vec<u8>]) -> Vec<(String, 
 }
 
 fn values(service: &Service, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<&'static str, String> {
+    let mut values = directive_values(service, &is_wanted);
     let rows = SETTINGS.iter().filter(|setting| is_wanted(setting.name));
-    let mut values = BTreeMap::from_iter(rows.map(|setting| (setting.name, (setting.get)(service))));
+    values.extend(rows.map(|setting| (setting.name, (setting.get)(service))));
     if service.saves.has_files() && is_wanted(REWRITE_PERCENTAGE) {
         values.insert(REWRITE_PERCENTAGE, service.saves.rewrite_percentage().to_string());
     }
@@ -254,6 +276,22 @@ fn values(service: &Service, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<&'sta
     values
 }
 
+/// The settings that only `redis-server` has. A row of [`SETTINGS`] replaces one with the value in effect.
+fn directive_values(service: &Service, is_wanted: &impl Fn(&str) -> bool) -> BTreeMap<&'static str, String> {
+    if !service.saves.has_files() {
+        return BTreeMap::new();
+    }
+    let given = lock(&service.settings.inert);
+    let inert = directives::defaults().filter(|(name, _)| is_wanted(name));
+    let inert =
+        inert.map(|(name, default)| (name, given.get(name).map_or(default, String::as_str).to_owned()));
+    let aliases = directives::ALIASES
+        .into_iter()
+        .filter(|(alias, _)| is_wanted(alias));
+    let aliases = aliases.filter_map(|(alias, name)| Some((alias, (row(name)?.get)(service))));
+    inert.chain(aliases).collect()
+}
+
 /// CONFIG SET: applies all pairs or none. An error names the setting and the cause in Redis's wording.
 pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply, Error> {
     for change in parse(service, pairs)? {
@@ -262,6 +300,14 @@ pub(crate) fn set(service: &Service, pairs: &[(String, String)]) -> Result<Reply
             Change::SaveRules(rules) => *lock(&service.saves.rules) = rules,
             Change::AppendOnly(is_on) => service.saves.set_append_only(is_on),
             Change::RewritePercentage(percentage) => service.saves.set_rewrite_percentage(percentage),
+            Change::Password(password) => {
+                tracing::warn!("CONFIG SET has changed requirepass, until the server stops");
+                service.users.set_default_password(password);
+            }
+            Change::Inert(name, text) => {
+                tracing::info!("no effect: {}", printable(name));
+                lock(&service.settings.inert).extend(directives::shown(name, text));
+            }
         }
     }
     Ok(Reply::Ok)
@@ -272,11 +318,15 @@ pub(super) fn check(service: &Service, pairs: &[(String, String)]) -> Result<(),
     parse(service, pairs).map(drop)
 }
 
-enum Change {
+enum Change<'a> {
     Number(Set, i64),
     SaveRules(Vec<(u64, u64)>),
     AppendOnly(bool),
     RewritePercentage(u32),
+    /// `requirepass`, which can be empty.
+    Password(&'a str),
+    /// The name and the value of a directive without effect.
+    Inert(&'a str, &'a str),
 }
 
 /// Parses the value of `save` into pairs of seconds and changes. The last number of changes defaults to 1.
@@ -288,38 +338,57 @@ pub(crate) fn parse_save_rules(text: &str) -> Option<Vec<(u64, u64)>> {
     Some(rules)
 }
 
-fn parse(service: &Service, pairs: &[(String, String)]) -> Result<Vec<Change>, Error> {
-    let (for_files, pairs): (Vec<_>, Vec<_>) = pairs
+fn parse<'a>(service: &Service, pairs: &'a [(String, String)]) -> Result<Vec<Change<'a>>, Error> {
+    let (directives, pairs): (Vec<_>, Vec<_>) = pairs
         .iter()
         .filter(|(name, text)| name == REWRITE_PERCENTAGE || !is_fixed_at(service, name, text))
         .filter(|pair| pair.0 == "appendonly" || !starts_syncing(service, pair))
-        .partition(|(name, _)| {
-            matches!(name.as_str(), "save" | "appendonly" | REWRITE_PERCENTAGE) && service.saves.has_files()
-        });
-    let names = pairs.iter().map(|(name, _)| changeable(service, name));
+        .map(|(name, text)| (name, text, parse_directive(service, name, text)))
+        .partition(|(.., parsed)| parsed.is_some());
+    let names = pairs.iter().map(|(name, ..)| changeable(service, name));
     let sets: Vec<Set> = names.collect::<Result<_, _>>()?;
-    let numbers = sets.iter().zip(pairs).map(|(set, (name, text))| {
+    let numbers = sets.iter().zip(pairs).map(|(set, (name, text, _))| {
         let number = set.parse(text).map_err(|why| failure(name, &why))?;
         let is_good = (set.range)(service).contains(&number);
         is_good
             .then_some(Change::Number(*set, number))
             .ok_or_else(|| failure(name, set.expected))
     });
-    let for_files = for_files
-        .iter()
-        .map(|(name, text)| parse_for_files(name, text).map_err(|why| failure(name, why)));
-    numbers.chain(for_files).collect()
+    let directives = (directives.into_iter())
+        .filter_map(|(name, _, parsed)| Some(parsed?.map_err(|why| failure(name, &why))));
+    numbers.chain(directives).collect()
 }
 
-fn parse_for_files(name: &str, text: &str) -> Result<Change, &'static str> {
-    match (name, text.to_ascii_lowercase().as_str()) {
+/// `None` unless only `redis-server` can change the setting.
+fn parse_directive<'a>(
+    service: &Service,
+    name: &'a str,
+    text: &'a str,
+) -> Option<Result<Change<'a>, String>> {
+    if !service.saves.has_files() {
+        return None;
+    }
+    let parsed = match (name, text.to_ascii_lowercase().as_str()) {
         ("save", _) => parse_save_rules(text)
             .map(Change::SaveRules)
             .ok_or("Invalid save parameters"),
         (REWRITE_PERCENTAGE, _) => (text.parse().map(Change::RewritePercentage)).map_err(|_| NOT_AN_INTEGER),
-        (_, text @ ("yes" | "no")) => Ok(Change::AppendOnly(text == "yes")),
-        _ => Err("argument must be 'yes' or 'no'"),
-    }
+        ("appendonly", text @ ("yes" | "no")) => Ok(Change::AppendOnly(text == "yes")),
+        ("appendonly", _) => Err("argument must be 'yes' or 'no'"),
+        ("requirepass", _) => {
+            let policy = service.settings.password_policy.get()?;
+            // `redis-cli` exits with 0 after an error, so a script may miss the reply.
+            let report =
+                |why: &&str| tracing::error!("CONFIG SET has not changed requirepass, because {why}");
+            policy
+                .check(text)
+                .inspect_err(report)
+                .map(|()| Change::Password(text))
+        }
+        _ if setter(redis_name(name)).is_some() => return None,
+        _ => return Some(directives::treatment(name, text)?.map(|_| Change::Inert(name, text))),
+    };
+    Some(parsed.map_err(String::from))
 }
 
 /// Whether this pair asks a node without persistence to sync. [`set`] accepts it, and leaves that to its caller.
@@ -339,17 +408,25 @@ fn is_fixed_at(service: &Service, name: &str, text: &str) -> bool {
     setter(name).is_none() && values(service, |own| own == name).values().any(is_same)
 }
 
+fn row(name: &str) -> Option<&'static Setting> {
+    SETTINGS.iter().find(|setting| setting.name == name)
+}
+
 pub(super) fn setter(name: &str) -> Option<Set> {
-    SETTINGS.iter().find(|setting| setting.name == name)?.set
+    row(name)?.set
 }
 
 fn changeable(service: &Service, name: &str) -> Result<Set, Error> {
-    if let Some(set) = setter(name) {
+    if let Some(set) = setter(if service.saves.has_files() {
+        redis_name(name)
+    } else {
+        name
+    }) {
         return Ok(set);
     }
     let remedy = match (service.settings.fixed.get(), file_key(name)) {
         (Some(fixed), _) if fixed.contains_key(name) => "change the directive and restart the server".into(),
-        _ if SETTINGS.iter().all(|setting| setting.name != name) => {
+        _ if row(name).is_none() => {
             let text = format!("Unknown option or number of arguments for CONFIG SET - '{name}'");
             return Err(err(text));
         }

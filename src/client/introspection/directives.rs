@@ -1,7 +1,7 @@
-//! What a directive of Redis or Valkey does here, whether it comes from a file or a flag.
+//! What a directive of Redis or Valkey does here, whether it comes from a file, a flag or CONFIG SET.
 //!
 //! `redis-server` itself takes the directives that count only at startup or go through the log. A setting of this node
-//! is applied through the table of CONFIG SET. This file lists the rest.
+//! is applied through the table of CONFIG SET. This file and `directives.txt` list the rest.
 
 use super::config;
 use crate::base::glob::Glob;
@@ -63,67 +63,48 @@ const GUARDED: &[(&str, &str, &str)] = &[
     ("tls-protocols", "*tlsv1.2*", "TLS 1.2 cannot be turned off"),
 ];
 
-/// The names that tune what raftline lacks or does in its own way, by topic. Only modules have patterns, which would
-/// also accept a misspelling such as `aof-load-truncate`.
-const NO_EFFECT: &[&str] = &[
-    // Encodings and memory.
-    "hash-max-listpack-entries hash-max-listpack-value list-max-listpack-size set-max-listpack-entries \
-     set-max-listpack-value zset-max-listpack-entries zset-max-listpack-value hash-max-ziplist-entries \
-     hash-max-ziplist-value list-max-ziplist-entries list-max-ziplist-size list-max-ziplist-value \
-     zset-max-ziplist-entries zset-max-ziplist-value set-max-intset-entries list-compress-depth hll-sparse-max-bytes \
-     array-slice-size array-sparse-kmax array-sparse-kmin stream-node-max-bytes stream-idmp-duration \
-     stream-idmp-maxsize activedefrag active-defrag-cycle-max active-defrag-cycle-min active-defrag-cycle-us \
-     active-defrag-ignore-bytes active-defrag-max-scan-fields active-defrag-threshold-lower \
-     active-defrag-threshold-upper activerehashing active-expire-effort hash-seed lazyfree-lazy-eviction \
-     lazyfree-lazy-expire lazyfree-lazy-server-del lazyfree-lazy-user-del lazyfree-lazy-user-flush lfu-decay-time \
-     lfu-log-factor maxmemory-samples maxmemory-eviction-tenacity jemalloc-bg-thread disable-thp",
-    // How Redis writes its files.
-    "no-appendfsync-on-rewrite auto-aof-rewrite-min-size auto-aof-rewrite-percentage aof-disable-auto-gc \
-     aof-load-broken aof-load-broken-max-size aof-load-corrupt-tail-max-size aof-rewrite-cpulist \
-     aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble rdb-del-sync-files rdb-key-save-delay \
-     rdb-save-incremental-fsync rdb-version-check rdbchecksum stop-writes-on-bgsave-error \
-     sanitize-dump-payload key-load-delay loading-process-events-interval-bytes",
-    // Replication and Redis Cluster.
-    "repl-backlog-size repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load repl-diskless-sync \
-     repl-diskless-sync-delay repl-diskless-sync-max-replicas repl-mptcp repl-ping-replica-period \
-     repl-ping-slave-period repl-timeout replica-announce-ip replica-announce-port replica-announced \
-     replica-full-sync-buffer-limit replica-ignore-disk-write-errors replica-ignore-maxmemory replica-lazy-flush \
-     replica-priority replica-read-only replica-serve-stale-data slave-announce-ip slave-announce-port \
-     slave-ignore-maxmemory slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data masterauth \
-     masteruser primaryauth primaryuser min-replicas-max-lag min-slaves-max-lag propagation-error-behavior \
-     dual-channel-replication-enabled shutdown-timeout bind-source-addr availability-zone \
-     cluster-allow-pubsubshard-when-down cluster-allow-reads-when-down cluster-allow-replica-migration \
-     cluster-announce-bus-port cluster-announce-client-ipv4 cluster-announce-client-ipv6 cluster-announce-client-port \
-     cluster-announce-client-tls-port cluster-announce-hostname cluster-announce-human-nodename cluster-announce-ip \
-     cluster-announce-port cluster-announce-tls-port cluster-blacklist-ttl cluster-compatibility-sample-ratio \
-     cluster-config-file cluster-config-save-behavior cluster-databases cluster-link-sendbuf-limit \
-     cluster-manual-failover-timeout cluster-migration-barrier cluster-node-timeout cluster-ping-interval \
-     cluster-port cluster-preferred-endpoint-type cluster-replica-no-failover cluster-replica-validity-factor \
-     cluster-require-full-coverage cluster-slave-no-failover cluster-slave-validity-factor \
-     cluster-slot-migration-handoff-max-lag-bytes cluster-slot-migration-log-max-len \
-     cluster-slot-migration-write-pause-timeout cluster-slot-stats-enabled slot-migration-max-failover-repl-bytes",
-    // Connections.
-    "tcp-backlog mptcp rdma-bind rdma-completion-vector rdma-rx-size max-new-connections-per-cycle \
-     max-new-tls-connections-per-cycle client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len \
-     maxmemory-clients extended-redis-compatibility",
-    "tls-ca-cert-dir tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-cache-size \
-     tls-session-cache-timeout tls-session-caching tls-client-cert-file tls-client-key-file tls-client-key-file-pass \
-     tls-key-file-pass tls-auto-reload-interval",
-    // The process.
-    "hz dynamic-hz io-threads io-threads-do-reads events-per-io-thread lookahead prefetch-batch-max-size \
-     aof_rewrite_cpulist bgsave-cpulist bgsave_cpulist bio-cpulist bio_cpulist server-cpulist server_cpulist \
-     oom-score-adj oom-score-adj-values set-proc-title proc-title-template locale-collate",
-    // Logs and diagnostics.
-    "always-show-logo syslog-enabled syslog-facility syslog-ident log-format log-timestamp-format \
-     hide-user-data-from-log ignore-warnings crash-log-enabled crash-memcheck-enabled latency-monitor-threshold \
-     latency-tracking latency-tracking-info-percentiles commandlog-large-reply-max-len \
-     commandlog-large-request-max-len commandlog-reply-larger-than commandlog-request-larger-than \
-     slowlog-entry-max-argc slowlog-entry-max-string-len acllog-max-len key-memory-histograms watchdog-period \
-     debug-context use-exit-on-panic enable-debug-assert enable-debug-command enable-module-command \
-     enable-protected-configs",
-    // Scripts, and the modules of Redis 8.
-    "lua-replicate-commands lua-enable-deprecated-api lua-enable-insecure-api search-* ts-* bf-* cf-* vset-*",
+/// The directives without effect that CONFIG GET does not show. Only modules have patterns, which would also accept a
+/// misspelling such as `aof-load-truncate`.
+const UNLISTED: &[&str] = &[
+    // Secrets.
+    "hash-seed masterauth masteruser primaryauth primaryuser tls-client-key-file-pass tls-key-file-pass",
+    // Redis and Valkey hide these too, or have dropped them.
+    "aof-disable-auto-gc aof-load-broken aof-load-broken-max-size cluster-ping-interval debug-context \
+     enable-debug-assert events-per-io-thread list-max-ziplist-entries list-max-ziplist-value \
+     loading-process-events-interval-bytes lua-enable-deprecated-api lua-enable-insecure-api",
+    // The modules of Redis 8.
+    "search-* ts-* bf-* cf-* vset-*",
 ];
+
+/// Valkey's names for settings of this node, and Redis's.
+pub(super) const ALIASES: [(&str, &str); 2] = [
+    ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
+    ("commandlog-slow-execution-max-len", "slowlog-max-len"),
+];
+
+/// The longest value that is kept for CONFIG GET.
+const VALUE_MAX_BYTES: usize = 4096;
+
+/// The other directives without effect, and their defaults.
+pub(super) fn defaults() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let rows = include_str!("directives.txt").lines();
+    let rows = rows.filter(|row| !row.is_empty() && !row.starts_with('#'));
+    rows.map(|row| row.split_once(' ').unwrap_or((row, "")))
+}
+
+/// What CONFIG GET shows after a directive without effect has got this value. As in Redis, a size is in bytes.
+pub(super) fn shown(name: &str, text: &str) -> Option<(&'static str, String)> {
+    let (name, default) = defaults().find(|(known, _)| *known == name)?;
+    let bytes = parse_redis_size(text).filter(|_| default.parse::<u64>().is_ok());
+    let text = bytes.map_or_else(|| text.into(), |bytes| bytes.to_string());
+    (text.len() <= VALUE_MAX_BYTES).then_some((name, text))
+}
+
+/// Redis's name for a directive.
+pub(crate) fn redis_name(name: &str) -> &str {
+    let found = ALIASES.iter().find(|(alias, _)| *alias == name);
+    found.map_or(name, |(_, own)| own)
+}
 
 /// Validates a directive, whose name is in lower case. Returns `None` if it is unknown. No error quotes `text`.
 pub(crate) fn treatment(name: &str, text: &str) -> Option<Result<Treatment, String>> {
@@ -134,9 +115,29 @@ pub(crate) fn treatment(name: &str, text: &str) -> Option<Result<Treatment, Stri
         Some((_, harmless, why)) if !text.is_empty() && !matches(harmless, &text.to_ascii_lowercase()) => {
             Some(Err((*why).into()))
         }
-        None if !NO_EFFECT.iter().any(|names| matches(names, name)) => None,
+        None if defaults().all(|(known, _)| known != name)
+            && !UNLISTED.iter().any(|all| matches(all, name)) =>
+        {
+            None
+        }
         _ => Some(Ok(Treatment::NoEffect)),
     }
+}
+
+/// Parses a size in Redis's units. They ignore case, so `MB` is 2²⁰ bytes, unlike in raftline's own settings.
+pub(crate) fn parse_redis_size(text: &str) -> Option<u64> {
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let factor: u64 = match unit.to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" => 1000,
+        "kb" => 1 << 10,
+        "m" => 1_000_000,
+        "mb" => 1 << 20,
+        "g" => 1_000_000_000,
+        "gb" => 1 << 30,
+        _ => return None,
+    };
+    text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 fn matches(patterns: &str, text: &str) -> bool {

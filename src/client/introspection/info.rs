@@ -1,12 +1,17 @@
-//! INFO: this node's statistics under Redis's names. Unknown values are omitted.
+//! INFO: this node's statistics under Redis's names. Unknown values are omitted, and a counter of something that
+//! raftline never does is 0, because monitors fail without it.
+
+use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::kv::{DatabaseSize, DbIndex};
 use crate::node::{Status, TopicKind, pending_discards};
 
-use super::memory::{info_fields, max_memory};
+use super::memory::{info_fields, max_memory, part_bytes};
 use super::pages::{last_save, leader_address, replicas_shown};
 use crate::base::address::split_address;
-use crate::base::platform::ProcessStats;
+use crate::base::platform::{ProcessStats, machine_memory_bytes};
+use crate::base::words::printable;
 use crate::client::Service;
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::service::persona::{Persona, Trait};
@@ -106,7 +111,19 @@ fn server(status: &Status, service: &Service, persona: Persona) -> Vec<String> {
         format!("tcp_port:{}", service.options().tcp_port),
         format!("uptime_in_seconds:{uptime}"),
         format!("uptime_in_days:{}", uptime / 86400),
+        format!("server_time_usec:{}", service.node.unix_time().as_micros()),
+        format!("executable:{}", shown(std::env::current_exe().ok().as_ref())),
+        format!("config_file:{}", shown(service.settings.file.get())),
     ]
+}
+
+fn shown(path: Option<&PathBuf>) -> String {
+    path.map_or_else(String::new, |path| printable(&path.to_string_lossy()))
+}
+
+/// A line with 0 for each name.
+fn zeros(names: &str) -> impl Iterator<Item = String> {
+    names.split_whitespace().map(|name| format!("{name}:0"))
 }
 
 fn cluster(_: &Status, service: &Service) -> Vec<String> {
@@ -157,6 +174,7 @@ fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
         format!("maxmemory_setting:{}", max.bytes),
         format!("max_resident_memory:{resident_limit}"),
         format!("lazyfree_pending_objects:{}", pending_discards()),
+        format!("used_memory_lua:{}", part_bytes(&resources, "code")),
     ];
     section.extend(info_fields(&resources));
     if let Some(counts) = service.node.script_counts() {
@@ -165,16 +183,37 @@ fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
         section.push(format!("number_of_libraries:{}", counts.libraries));
     }
     if let Some(memory) = Memory::of_this_process() {
-        section.push(format!("used_memory_rss:{}", memory.resident_bytes));
-        section.push(format!("used_memory_rss_human:{}", human(memory.resident_bytes)));
-        section.push(format!("used_memory_rss_peak:{}", memory.peak_bytes));
-        // The peak resident size; Redis reports peak allocation.
-        section.push(format!("used_memory_peak:{}", memory.peak_bytes));
-        section.push(format!("used_memory_peak_human:{}", human(memory.peak_bytes)));
-        let percent = 100.0 * used as f64 / memory.peak_bytes.max(1) as f64;
-        section.push(format!("used_memory_peak_perc:{percent:.2}%"));
+        section.extend(resident(&memory, used, part_bytes(&resources, "gaps")));
+    }
+    if let Some(bytes) = machine_memory_bytes() {
+        section.push(format!("total_system_memory:{bytes}"));
+        section.push(format!("total_system_memory_human:{}", human(bytes)));
     }
     section
+}
+
+fn resident(memory: &Memory, used_bytes: u64, gap_bytes: u64) -> [String; 8] {
+    let percent = 100.0 * used_bytes as f64 / memory.peak_bytes.max(1) as f64;
+    // `used_memory` lacks the log and the buffers, which are no fragmentation.
+    let allocated_bytes = memory
+        .resident_bytes
+        .saturating_sub(gap_bytes)
+        .max(used_bytes)
+        .max(1);
+    [
+        format!("used_memory_rss:{}", memory.resident_bytes),
+        format!("used_memory_rss_human:{}", human(memory.resident_bytes)),
+        format!("used_memory_rss_peak:{}", memory.peak_bytes),
+        // The peak resident size; Redis reports peak allocation.
+        format!("used_memory_peak:{}", memory.peak_bytes),
+        format!("used_memory_peak_human:{}", human(memory.peak_bytes)),
+        format!("used_memory_peak_perc:{percent:.2}%"),
+        format!(
+            "mem_fragmentation_ratio:{:.2}",
+            memory.resident_bytes as f64 / allocated_bytes as f64
+        ),
+        format!("mem_fragmentation_bytes:{gap_bytes}"),
+    ]
 }
 
 fn topics(service: &Service, kind: TopicKind) -> usize {
@@ -222,7 +261,9 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
     let saves = &service.saves;
     let entries = status.applied.0.saturating_sub(status.snapshot_index.0);
     let result = if saves.last_succeeded() { "ok" } else { "err" };
-    vec![
+    let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs().cast_signed());
+    let [current, last] = saves.durations().map(seconds);
+    let mut section = vec![
         "loading:0".into(),
         format!(
             "rdb_changes_since_last_save:{}",
@@ -238,7 +279,13 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
         format!("aof_last_bgrewrite_status:{result}"),
         // A write to the disk that fails ends the process.
         "aof_last_write_status:ok".into(),
-    ]
+        format!("rdb_last_bgsave_time_sec:{last}"),
+        format!("rdb_current_bgsave_time_sec:{current}"),
+        format!("aof_last_rewrite_time_sec:{last}"),
+        format!("aof_current_rewrite_time_sec:{current}"),
+    ];
+    section.extend(zeros("async_loading rdb_last_cow_size aof_last_cow_size"));
+    section
 }
 
 /// The CPU time of this process in seconds; empty if unavailable.
@@ -250,6 +297,8 @@ fn cpu(_: &Status, _: &Service) -> Vec<String> {
     vec![
         format!("used_cpu_sys:{:.6}", system.as_secs_f64()),
         format!("used_cpu_user:{:.6}", user.as_secs_f64()),
+        "used_cpu_sys_children:0.000000".into(),
+        "used_cpu_user_children:0.000000".into(),
     ]
 }
 
@@ -277,7 +326,8 @@ fn stages(_: &Status, service: &Service) -> Vec<String> {
 fn stats(status: &Status, service: &Service) -> Vec<String> {
     let (counters, tracking) = (service.counters(), service.node.tracker().stats());
     let redelivery = service.redelivery_counts();
-    vec![
+    let [input, output] = counters.bytes_per_second(service.uptime());
+    let mut section = vec![
         format!("total_connections_received:{}", counters.connections_received()),
         format!("total_commands_processed:{}", counters.commands()),
         format!(
@@ -307,7 +357,15 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
             service.evicted_subscribers()
         ),
         format!("slowlog_len:{}", service.slowlog().len()),
-    ]
+        format!("instantaneous_input_kbps:{:.2}", input / 1024.0),
+        format!("instantaneous_output_kbps:{:.2}", output / 1024.0),
+        format!("evicted_clients:{}", service.evicted_readers()),
+    ];
+    section.extend(zeros(
+        "sync_full sync_partial_ok sync_partial_err latest_fork_usec total_forks migrate_cached_sockets \
+         slave_expires_tracked_keys unexpected_error_replies",
+    ));
+    section
 }
 
 fn replication(status: &Status, service: &Service, persona: Persona) -> Vec<String> {
@@ -334,12 +392,19 @@ fn replication(status: &Status, service: &Service, persona: Persona) -> Vec<Stri
         section.push(format!("master_last_io_seconds_ago:{last_io}"));
         section.push("master_sync_in_progress:0".into());
         section.push(format!("slave_repl_offset:{}", status.applied));
+        if status.leader.is_none() {
+            let seconds = service.node.availability().leaderless().as_secs();
+            section.push(format!("master_link_down_since_seconds:{seconds}"));
+        }
         section.push("slave_read_only:0".into());
         section.push("connected_slaves:0".into());
     }
     let cluster_id = u128::from_be_bytes(status.cluster_id.unwrap_or_default());
     section.push(format!("master_replid:{cluster_id:040x}"));
     section.push(format!("master_repl_offset:{}", status.commit));
+    section.extend(zeros(
+        "repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen",
+    ));
     section
 }
 

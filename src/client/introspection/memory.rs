@@ -22,6 +22,12 @@ pub(super) fn info_fields(resources: &Resources) -> impl Iterator<Item = String>
     })
 }
 
+/// The value of the field `mem_NAME`.
+pub(super) fn part_bytes(resources: &Resources, name: &str) -> u64 {
+    let mut parts = resources.memory.iter().flat_map(|report| &report.parts);
+    parts.find(|(own, _)| own == name).map_or(0, |(_, bytes)| *bytes)
+}
+
 /// The line of `STATUS` that says why the leader has recently delayed writes.
 pub(super) fn delay_line(resources: &Resources) -> Option<String> {
     let reason = resources.memory.as_ref()?.write_delay.as_ref()?;

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::base::words::counted;
 use crate::kv::{Error, Reply, integer};
-use crate::node::{Member, MemberProgress, Role, Status, Versions};
+use crate::node::{Member, MemberProgress, RedisMode, Role, Status, Versions};
 use crate::raft::Index;
 use crate::storage::HistoryExtent;
 
@@ -17,7 +17,6 @@ use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{Page, err};
 use crate::client::discovery::{self, Layout, Topology};
 use crate::client::protocol::reply::{Response, map, strings, value};
-use crate::client::service::mode::RedisMode;
 use crate::client::service::persona::{Persona, Trait};
 use crate::client::service::{Service, registry::Client};
 
@@ -260,7 +259,9 @@ fn overview(status: &Status, service: &Service, client: &Client) -> Vec<String> 
     page.extend(deletion_line(service, client));
     page.extend(status.members.iter().map(|member| member_line(status, member)));
     page.push(versions_line(status, &service.node.versions()));
-    let resources = service.node.resources();
+    let (resources, protection) = (service.node.resources(), service.node.protection());
+    page.push(format!("protection: {protection}"));
+    page.extend(protection.warnings.iter().map(|text| format!("WARNING: {text}")));
     page.extend(delay_line(&resources));
     page.extend(resources.slow_to_accept.iter().map(|node| {
         format!(

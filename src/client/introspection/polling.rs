@@ -11,10 +11,9 @@ use crate::client::commands::Page;
 use crate::client::commands::discovery::Discovery;
 use crate::client::discovery::Topology;
 use crate::client::protocol::reply::Response;
-use crate::client::service::mode::RedisMode;
 use crate::client::service::registry::Client;
 use crate::kv::FeatureLevel;
-use crate::node::{Node, Operation, Outcome, Replication, Status, Task};
+use crate::node::{Node, Operation, Outcome, RedisMode, Replication, Status, Task};
 use crate::raft::Index;
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);

@@ -3,8 +3,9 @@
 use crate::client::acl::auth::Access;
 use crate::client::census;
 use crate::client::commands::TopicQuery;
-use crate::client::service::{Service, mode::RedisMode, quantum::Quantum};
+use crate::client::service::{Service, quantum::Quantum};
 use crate::kv::Reply;
+use crate::node::RedisMode;
 
 pub(crate) async fn inspect(
     service: &Service,

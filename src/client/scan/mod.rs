@@ -57,7 +57,7 @@ pub(super) fn extent(cursors: &Mutex<Cursors>, read: &ViewRead) -> Option<Scan> 
             Some(scan)
         }
         ViewRead::RandomKey | ViewRead::Slot { .. } => Some(Scan::new(Bytes::new(), None)),
-        ViewRead::Backup { .. } => None,
+        ViewRead::Backup(_) => None,
     }
 }
 

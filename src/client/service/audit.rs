@@ -57,7 +57,7 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
         Action::Write(mutation) => is_logged(mutation),
         Action::Retryable(_, mutation) => is_logged(mutation),
         Action::Operate(task) => !split::is_repeated(task),
-        Action::View(read) => matches!(**read, ViewRead::Backup { .. }),
+        Action::View(read) => matches!(**read, ViewRead::Backup(_)),
         Action::Local(Local::Administer(command)) => matches!(
             command,
             Administration::KillClients { .. }

@@ -26,6 +26,7 @@ macro_rules! counters {
             /// The part of `Code::Err` that clients see under other codes, such as `WRONGTYPE`.
             custom_errors: Mutex<BTreeMap<String, u64>>,
             command_rate: Rate,
+            byte_rates: Mutex<ByteRates>,
             /// The node counts these.
             lookups: Arc<HitCounters>,
         }
@@ -68,6 +69,14 @@ struct Rate {
     current: AtomicU64,
     /// The count of the previous second.
     previous: AtomicU64,
+}
+
+/// The bytes in and out. They are sampled when a client asks, so that reads and writes do no further work.
+#[derive(Debug, Default)]
+struct ByteRates {
+    sampled_at: Duration,
+    totals: [u64; 2],
+    per_second: [f64; 2],
 }
 
 impl Rate {
@@ -130,6 +139,25 @@ impl Counters {
     /// The number of requests in the last full second.
     pub(crate) fn commands_per_second(&self, uptime: Duration) -> u64 {
         self.command_rate.per_second(uptime.as_secs())
+    }
+
+    /// The bytes read and written per second, since the last call that is at least a second old.
+    pub(crate) fn bytes_per_second(&self, uptime: Duration) -> [f64; 2] {
+        let mut rates = lock(&self.byte_rates);
+        let seconds = uptime.saturating_sub(rates.sampled_at).as_secs_f64();
+        if seconds >= 1.0 {
+            let ([read, written], totals) = (rates.totals, [self.bytes_in(), self.bytes_out()]);
+            let added = [
+                self.bytes_in().saturating_sub(read),
+                self.bytes_out().saturating_sub(written),
+            ];
+            *rates = ByteRates {
+                sampled_at: uptime,
+                totals,
+                per_second: added.map(|bytes| bytes as f64 / seconds),
+            };
+        }
+        rates.per_second
     }
 
     /// The number of error replies.

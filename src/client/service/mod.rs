@@ -9,7 +9,6 @@ pub(super) mod counters;
 pub(super) mod denials;
 pub(super) mod departures;
 mod history;
-pub(super) mod mode;
 mod monitors;
 pub(super) mod options;
 pub(super) mod pauses;
@@ -45,9 +44,8 @@ use crate::client::acl::auth::{User, Users};
 use crate::client::scan;
 use crate::kv::RedeliveryCounts;
 use crate::net::LogLimit;
-use crate::node::Node;
+use crate::node::{Node, RedisMode};
 use counters::Counters;
-use mode::RedisMode;
 use options::Options;
 use persona::Persona;
 
@@ -81,6 +79,8 @@ pub struct Service {
     pub(super) large_reads: Arc<Semaphore>,
     /// Bounds the threads that measure compressed payloads, each of which holds one decompressed string.
     pub(super) measurements: Arc<Semaphore>,
+    /// Bounds the threads that encode the replies to SYNC.
+    pub(super) dumps: Arc<Semaphore>,
     pub(super) sharing: sharing::Sharing,
     /// What pipelines have reserved for the replies to their requests in flight.
     pub(super) reserved_replies: budget::Budget,
@@ -134,6 +134,7 @@ impl Service {
             large_replies: budget::Budget::new(usize::MAX, node.ledger()),
             large_reads: Arc::new(Semaphore::new(BACKGROUND_THREADS_MAX)),
             measurements: Arc::new(Semaphore::new(BACKGROUND_THREADS_MAX)),
+            dumps: Arc::new(Semaphore::new(BACKGROUND_THREADS_MAX)),
             sharing: sharing::Sharing::default(),
             counters: Counters::new(node.commands().lookups().clone()),
             node,

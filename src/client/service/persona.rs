@@ -13,7 +13,7 @@
 //!
 //! The rules for StackExchange.Redis and rueidis follow the sources of those libraries, which the tests do not run.
 
-use super::mode::RedisMode::{self, Auto, Cluster, Standalone};
+use crate::node::RedisMode::{self, Auto, Cluster, Standalone};
 use Trait::{
     DropsWhenCutOff, FailsPingInOutage, ForSeveralAddresses, FreshReads, LosesSpares, Master, NoCluster,
     NoSentinel, Primary, Sentinel,

@@ -6,28 +6,23 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::base::lock;
-use crate::kv::{Argv, Code, Error};
 
 /// A replica retries every second, so one that has been silent for this long is gone.
 const SILENCE: Duration = Duration::from_secs(60);
 
-const PROBLEM: &str = "a Redis replica or redis-cli --rdb has sent PSYNC or SYNC, which this node rejects. A replica \
-    keeps serving old data, and a Sentinel may promote it: stop both, and add raftline nodes with RAFT ADD. For a \
-    dump, use raftline export";
+const PROBLEM: &str = "a Redis replica has sent PSYNC or SYNC, which this node rejects. A replica keeps serving old \
+    data, and a Sentinel may promote it: stop both, and add raftline nodes with RAFT ADD. For a dump, use raftline \
+    export, or --rdb in redis-cli 6.2 or later";
 
 /// When the last one tried.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas(Mutex<Option<Instant>>);
 
 impl Replicas {
-    /// Takes any request that could not be parsed. A client that has not logged in gets another code.
-    #[cold]
-    pub(crate) fn on_rejected(&self, argv: &Argv, error: &Error) {
-        if error.code == Code::Err && (argv.is(0, "PSYNC") || argv.is(0, "SYNC")) {
-            let last = lock(&self.0).replace(Instant::now());
-            if !is_recent(last) {
-                tracing::warn!("{PROBLEM}");
-            }
+    pub(crate) fn on_rejected(&self) {
+        let last = lock(&self.0).replace(Instant::now());
+        if !is_recent(last) {
+            tracing::warn!("{PROBLEM}");
         }
     }
 

@@ -4,8 +4,10 @@
 //! on SHUTDOWN, which depends on a save.
 
 use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use crate::base::lock;
 use crate::base::platform::unix_time;
@@ -39,7 +41,9 @@ pub(crate) struct Saves {
 
 #[derive(Debug, Default)]
 struct State {
-    in_progress: bool,
+    /// When the background save that is running began.
+    begun_at: Option<Instant>,
+    last_duration: Option<Duration>,
     last_failed: bool,
     /// The `appendonly` directive.
     is_append_only: bool,
@@ -47,6 +51,8 @@ struct State {
     is_rewrite_scheduled: bool,
     /// Whether the node has started with persistence turned off.
     is_volatile: bool,
+    /// Whether it has started as `valkey-server`.
+    is_valkey: bool,
     /// The [`DataVersion`] of Redis's files, as far as it is known.
     digest: Option<u64>,
     changes: Option<u64>,
@@ -86,6 +92,14 @@ impl Saves {
 
     pub(crate) fn is_volatile(&self) -> bool {
         lock(&self.state).is_volatile
+    }
+
+    pub(crate) fn is_valkey(&self) -> bool {
+        lock(&self.state).is_valkey
+    }
+
+    pub(crate) fn set_valkey(&self, is_valkey: bool) {
+        lock(&self.state).is_valkey = is_valkey;
     }
 
     pub(crate) fn is_append_only(&self) -> bool {
@@ -149,7 +163,7 @@ impl Saves {
     /// Whether a background save is running or scheduled.
     pub(crate) fn in_progress(&self) -> bool {
         let state = lock(&self.state);
-        state.in_progress || state.is_rewrite_scheduled
+        state.begun_at.is_some() || state.is_rewrite_scheduled
     }
 
     /// Also true before the first save.
@@ -160,14 +174,22 @@ impl Saves {
     /// Starts a background save, unless one is running.
     pub(crate) fn begin(&self) -> bool {
         let mut state = lock(&self.state);
-        let was_running = std::mem::replace(&mut state.in_progress, true);
+        let was_running = state.begun_at.is_some();
+        state.begun_at.get_or_insert_with(Instant::now);
         state.is_rewrite_scheduled &= was_running;
         !was_running
     }
 
     pub(crate) fn end(&self, succeeded: bool) {
         let mut state = lock(&self.state);
-        (state.in_progress, state.last_failed) = (false, !succeeded);
+        state.last_duration = state.begun_at.take().map(|at| at.elapsed());
+        state.last_failed = !succeeded;
+    }
+
+    /// How long the running background save and the last one have taken.
+    pub(crate) fn durations(&self) -> [Option<Duration>; 2] {
+        let state = lock(&self.state);
+        [state.begun_at.map(|at| at.elapsed()), state.last_duration]
     }
 
     /// Sets the digest of the data in the files that the node has found.

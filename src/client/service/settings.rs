@@ -1,12 +1,14 @@
 //! The options that CONFIG SET can change.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use super::options::KEEPALIVE;
 use crate::client::Options;
+use crate::client::acl::auth::PasswordPolicy;
 
 /// The default threshold of the slow log, as in Redis.
 const SLOW_MICROS: u64 = 10_000;
@@ -24,6 +26,11 @@ pub(crate) struct Settings {
     busy_threshold_ms: AtomicU64,
     /// The values with which `redis-server` has started, and which cannot change.
     pub(crate) fixed: OnceLock<BTreeMap<&'static str, String>>,
+    /// The values of its directives without effect, where they are not the defaults.
+    pub(crate) inert: Mutex<BTreeMap<&'static str, String>>,
+    pub(crate) password_policy: OnceLock<PasswordPolicy>,
+    /// The configuration file.
+    pub(crate) file: OnceLock<PathBuf>,
 }
 
 impl Settings {
@@ -36,6 +43,9 @@ impl Settings {
             slow_micros: AtomicU64::new(SLOW_MICROS),
             busy_threshold_ms: AtomicU64::new(BUSY_THRESHOLD_MS),
             fixed: OnceLock::new(),
+            inert: Mutex::default(),
+            file: OnceLock::new(),
+            password_policy: OnceLock::new(),
         }
     }
 

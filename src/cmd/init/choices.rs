@@ -3,8 +3,10 @@
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
+use crate::kv::DATABASES_MAX;
+
 /// A choice that was not made is written nowhere, because earlier releases reject keys that they do not know.
-#[derive(Clone, Copy, Debug, Default, Args, Deserialize)]
+#[derive(Clone, Debug, Default, Args, Deserialize)]
 #[group(conflicts_with_all = ["add", "split", "replace", "renew", "forget"])]
 #[serde(deny_unknown_fields)]
 pub(super) struct Choices {
@@ -14,9 +16,18 @@ pub(super) struct Choices {
     /// What happens to a popped job if its reply may not have arrived [default: at-most-once]
     #[arg(long)]
     delivery: Option<Delivery>,
+    /// The databases whose keys may be evicted when memory is full [default: none]
+    #[arg(long, value_name = "N", value_delimiter = ',')]
+    #[arg(value_parser = clap::value_parser!(u16).range(..i64::from(DATABASES_MAX)))]
+    #[serde(default)]
+    cache_databases: Vec<u16>,
     /// How a node makes sure that a read is current [default: quorum]
     #[arg(long, value_name = "MODE")]
     read_mode: Option<ReadMode>,
+    /// Let other machines reach the metrics and the console, which need no login, and write prometheus.yml
+    #[arg(long)]
+    #[serde(default)]
+    pub(super) open_admin_port: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, ValueEnum)]
@@ -51,29 +62,42 @@ enum ReadMode {
 }
 
 impl Choices {
-    pub(super) fn allows_shards(self) -> bool {
+    pub(super) fn allows_shards(&self) -> bool {
         !matches!(self.redis_mode, Some(RedisMode::Sentinel))
     }
 
+    pub(super) fn first_cache(&self) -> Option<u16> {
+        self.cache_databases.first().copied()
+    }
+
     /// The table `[choices]`, which deserializes to this.
-    pub(super) fn record(self) -> String {
+    pub(super) fn record(&self) -> String {
+        let admin = if self.open_admin_port {
+            "open_admin_port = true\n"
+        } else {
+            ""
+        };
         table(
             "choices",
-            line("redis_mode", self.redis_mode) + &self.cluster_lines() + &self.raft_lines(),
+            line("redis_mode", self.redis_mode) + &self.cluster_lines() + &self.raft_lines() + admin,
         )
     }
 
     /// Lines for the table `[cluster]` of a configuration.
-    pub(super) fn cluster_lines(self) -> String {
-        line("delivery", self.delivery)
+    pub(super) fn cluster_lines(&self) -> String {
+        let caches = match self.cache_databases.as_slice() {
+            [] => String::new(),
+            numbers => format!("cache_databases = {numbers:?}\n"),
+        };
+        line("delivery", self.delivery) + &caches
     }
 
     /// The tables `[raft]` and `[redis]` of a configuration.
-    pub(super) fn tables(self) -> String {
+    pub(super) fn tables(&self) -> String {
         table("raft", self.raft_lines()) + &table("redis", line("mode", self.redis_mode))
     }
 
-    fn raft_lines(self) -> String {
+    fn raft_lines(&self) -> String {
         line("read_mode", self.read_mode)
     }
 }

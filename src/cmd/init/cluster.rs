@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, de};
 use super::authority::{Authority, CERTIFICATE_FILE};
 use super::bundle;
 use super::choices::Choices;
+use super::companions::PROXY_FILE;
 use super::files::Files;
 use super::host::{ExtraName, Host};
 use crate::base::slot::SlotRange;
@@ -29,13 +30,13 @@ const AUTO_JOIN_NODES_MIN: usize = 3;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Cluster {
-    name: String,
+    pub(super) name: String,
     backup_password: String,
     /// Whether bundles get `cluster.auto_join`.
     #[serde(default)]
     auto_join: bool,
     #[serde(default)]
-    choices: Choices,
+    pub(super) choices: Choices,
     /// Without the forgotten ones, once loaded.
     nodes: Vec<Node>,
     #[serde(default)]
@@ -122,7 +123,7 @@ impl Cluster {
         shards: Option<u16>,
         choices: Choices,
     ) -> anyhow::Result<Cluster> {
-        anyhow::ensure!(
+        ensure!(
             shards.is_none() || choices.allows_shards(),
             "--redis-mode sentinel excludes --shards, which need Cluster clients"
         );
@@ -153,7 +154,7 @@ impl Cluster {
              name = {name:?}\nbackup_password = {:?}\nauto_join = {}\n{}{}",
             cluster.backup_password,
             cluster.auto_join,
-            choices.record(),
+            cluster.choices.record(),
             cluster.nodes.iter().map(Node::record).collect::<String>()
         );
         files.add(CLUSTER_FILE, record);
@@ -350,10 +351,12 @@ impl Cluster {
                 files.rewrite(&name, text);
             }
         }
-        if files.path(ADMIN_FILE).exists() {
-            let text = bundle::with_address(&files.read(ADMIN_FILE)?, &old.host, host)
-                .with_context(|| format!("cannot update {}", files.path(ADMIN_FILE).display()))?;
-            files.rewrite(ADMIN_FILE, text);
+        for name in [ADMIN_FILE, PROXY_FILE] {
+            if files.path(name).exists() {
+                let text = bundle::with_address(&files.read(name)?, &old.host, host)
+                    .with_context(|| format!("cannot update {}", files.path(name).display()))?;
+                files.rewrite(name, text);
+            }
         }
         Ok((old, new))
     }
@@ -437,7 +440,7 @@ impl Cluster {
             };
             format!("\n[shard]\nslots = \"{slots}\"\nseeds = {seeds:?}\n{split}")
         });
-        let [client, peer, admin] = node.host.listeners();
+        let [client, peer, admin] = node.host.listeners(self.choices.open_admin_port);
         let (delivery, tables) = (self.choices.cluster_lines(), self.choices.tables());
         let (id, name, users) = (node.id, &self.name, &self.users);
         format!(

@@ -32,16 +32,24 @@ impl Host {
         format!("{}:{}", self.host, self.port + 1)
     }
 
-    /// The addresses of the client, peer and admin listeners. The host may be behind NAT, so the first two use all
-    /// interfaces.
-    pub(super) fn listeners(&self) -> [String; 3] {
+    pub(super) fn admin(&self) -> String {
+        format!("{}:{}", self.host, self.port + 2)
+    }
+
+    /// The addresses of the client, peer and admin listeners. The host may be behind NAT, so those that other machines
+    /// reach use all interfaces.
+    pub(super) fn listeners(&self, opens_admin_port: bool) -> [String; 3] {
         let (public, private) = match self.host.as_str() {
             host if self.is_loopback() => (host, host),
             host if host.starts_with('[') => ("[::]", "127.0.0.1"),
             _ => ("0.0.0.0", "127.0.0.1"),
         };
-        [(public, 0), (public, 1), (private, 2)]
-            .map(|(host, offset)| format!("{host}:{}", self.port + offset))
+        [
+            (public, 0),
+            (public, 1),
+            (if opens_admin_port { public } else { private }, 2),
+        ]
+        .map(|(host, offset)| format!("{host}:{}", self.port + offset))
     }
 
     pub(super) fn is_loopback(&self) -> bool {
@@ -160,7 +168,7 @@ mod tests {
         ] {
             let host: Host = text.parse().unwrap();
             assert_eq!(
-                (host.peer().as_str(), host.listeners()[0].as_str()),
+                (host.peer().as_str(), host.listeners(false)[0].as_str()),
                 (peer, listener)
             );
         }

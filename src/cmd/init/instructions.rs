@@ -4,24 +4,55 @@ use std::slice;
 
 use super::authority::CERTIFICATE_FILE;
 use super::cluster::{ADMIN_FILE, Cluster, Node, member_list};
+use super::companions::{PROMETHEUS_FILE, PROXY_DIRECTORY, has_proxy};
 use super::files::Files;
 use crate::base::slot::SlotRange;
 
 const NEW_NAMES: &str = "\nwarning: the existing nodes get the new extra names only with --renew.";
 
-pub(super) fn created(files: &Files, nodes: &[Node]) -> String {
+pub(super) fn created(files: &Files, cluster: &Cluster) -> String {
+    let nodes = cluster.nodes();
     let mut text = format!(
-        "{}\nThe cluster forms once all nodes are running. Then, on this machine:\n  . {}\n  raftline status\n\n\
+        "{}\nThe cluster forms once all nodes are running. Then, on this machine:\n  . {}\n  raftline status\n\n{}\
          The password of the user admin is in {ADMIN_FILE}. Clients need {CERTIFICATE_FILE} to verify the nodes.\n\
          Keep the directory, and keep it private: --add and --renew need the CA key in it.",
         start(files, nodes),
-        files.quoted(ADMIN_FILE)
+        files.quoted(ADMIN_FILE),
+        further_steps(files, cluster)
     );
     if nodes
         .chunk_by(|a, b| a.slots == b.slots)
         .any(|shard| shard.len().is_multiple_of(2))
     {
         text += "\nwarning: an even number of nodes tolerates no more failures than one node fewer.";
+    }
+    text
+}
+
+/// From a running cluster to an application, backups and alerts.
+fn further_steps(files: &Files, cluster: &Cluster) -> String {
+    let scope = if has_proxy(cluster) { "" } else { " --all-shards" };
+    let mut text = format!(
+        "Create a user for your application:\n  password=$(raftline cli ACL GENPASS)\n  \
+         raftline cli{scope} ACL SETUSER app on \">$password\" '~*' '&*' +@all -@admin\n\n",
+    );
+    if has_proxy(cluster) {
+        let url = "redis://app:PASSWORD@127.0.0.1:6379";
+        let cache = cluster.choices.first_cache();
+        text += &format!(
+            "Copy {} to each host of the application. Run there as root, in the copy:\n  \
+             install -m 644 ./* /etc/raftline/\n  systemctl enable --now raftline-proxy\n\
+             The application's URL is then {url}{}\n\n",
+            files.quoted(PROXY_DIRECTORY),
+            cache.map_or(String::new(), |db| format!(", and its cache's is {url}/{db}"))
+        );
+    }
+    text += "For daily backups, run on a node as root:\n  systemctl enable --now raftline-backup.timer\n\n";
+    if cluster.choices.open_admin_port {
+        text += &format!(
+            "For alerts, give Prometheus {}.\n\n",
+            files.quoted(PROMETHEUS_FILE)
+        );
     }
     text
 }
@@ -38,7 +69,7 @@ pub(super) fn added(
     let start = start(files, nodes);
     let mut text = format!(
         "{start}\nThen, on this machine:\n  . {}{commands}\n\n\
-         Add the new hosts to RAFTLINE_ADDR in {ADMIN_FILE}.",
+         Add the new hosts to RAFTLINE_ADDR in {ADMIN_FILE}, and to any proxy.env and prometheus.yml.",
         files.quoted(ADMIN_FILE)
     );
     if has_new_names {

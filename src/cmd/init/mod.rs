@@ -4,6 +4,7 @@ mod authority;
 mod bundle;
 mod choices;
 mod cluster;
+mod companions;
 mod files;
 mod host;
 mod instructions;
@@ -28,7 +29,8 @@ use host::{ExtraName, Host};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Writes a private CA, an administrator with a random password, and one bundle for each node's /etc/raftline.
-Prints what to copy where. Never contacts the hosts. Only --replace rewrites files: admin.env and the member lists.
+Another bundle is for the proxy on the applications' hosts. Prints what to copy where. Never contacts the hosts.
+Only --replace rewrites files: admin.env, proxy.env and the member lists.
 
 Examples:
   raftline init --dir prod 10.0.0.1 10.0.0.2 10.0.0.3     prepare a new cluster
@@ -120,14 +122,15 @@ fn create(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
         &arguments.name,
         &arguments.hosts,
         arguments.shards,
-        arguments.choices,
+        arguments.choices.clone(),
     )?;
     cluster.add_names(files, &arguments.extra_name)?;
     let authority = Authority::create(files, &arguments.name, arguments.valid_for)?;
     for node in cluster.nodes() {
         cluster.bundle(files, &authority, node)?;
     }
-    Ok(instructions::created(files, cluster.nodes()))
+    companions::add(files, &cluster, &authority);
+    Ok(instructions::created(files, &cluster))
 }
 
 /// Loads a cluster that gets more hosts.

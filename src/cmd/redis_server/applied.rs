@@ -89,7 +89,8 @@ pub(super) fn is_applied(flags: &Flags, data_dir: &Path) -> bool {
     recorded(flags, data_dir).0 == text(flags)
 }
 
-/// What a single node must set before it serves. A flag that was removed returns to its default.
+/// What a single node must set before it serves. A flag that was removed returns to its default, except
+/// `cache-databases`.
 pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
     let ((before, raised_bytes), text, dir) = (recorded(flags, data_dir), text(flags), data_dir.to_owned());
     let raised = raised_line(flags, raised_bytes);
@@ -97,8 +98,8 @@ pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
     let may_be_lost = volatile::is_marked(data_dir) && data_dir.join(NAME).exists();
     let is_repeated = before == text;
     let mut pairs = wanted(flags, |name| match name {
-        // Without a directive, it is from CONFIG SET, and clearing it would let the policy evict queues.
-        CACHE => before.contains(name),
+        // Without a directive it stays, because clearing it would let the policy evict queues.
+        CACHE => false,
         _ => before.is_empty() || before.contains(name),
     });
     pairs.retain(|(name, _)| name != POLICY || flags.policy.is_some() || before != KEEPS_POLICY);

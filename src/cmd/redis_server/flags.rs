@@ -1,7 +1,7 @@
 //! What the directives of `redis-server` say. Those that count only at startup or go through the log have a field here.
 //! The table of CONFIG decides on all others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,9 @@ use bytes::Bytes;
 
 use super::syntax::Directive;
 use super::users::Users;
-use crate::client::{DEFAULT_USER, Treatment, parse_save_rules, rename_command, treatment};
+use crate::client::{
+    DEFAULT_USER, Treatment, parse_redis_size, parse_save_rules, redis_name, rename_command, treatment,
+};
 use crate::config::Persistence;
 use crate::kv::{
     DATABASES_DEFAULT, DATABASES_MAX, DbSet, DeliveryMode, EventFilter, NODE_MAX_ENTRIES, Policy,
@@ -48,11 +50,13 @@ pub(super) struct Flags {
     pub process: ProcessFlags,
     /// The settings of CONFIG SET that belong to this node.
     pub local: BTreeMap<String, i64>,
-    /// The directives without effect.
-    pub ignored: BTreeSet<String>,
+    /// The directives without effect, and their values.
+    pub ignored: BTreeMap<String, String>,
     pub notes: Vec<String>,
     /// `--restore`, which is no directive.
     pub restore: Option<PathBuf>,
+    /// The file on the command line.
+    pub file: Option<PathBuf>,
 }
 
 #[derive(Default)]
@@ -70,7 +74,8 @@ pub(super) struct TlsFlags {
 #[derive(Default)]
 pub(super) struct ProcessFlags {
     pub daemonize: bool,
-    pub is_supervised: bool,
+    /// The value of `supervised`, unless it is `no`.
+    pub supervisor: Option<&'static str>,
     pub pid_file: PathBuf,
     pub log_file: PathBuf,
     /// Whether a directive may hold a password.
@@ -105,9 +110,10 @@ impl Default for Flags {
             log_level: "notice",
             process: ProcessFlags::default(),
             local: BTreeMap::new(),
-            ignored: BTreeSet::new(),
+            ignored: BTreeMap::new(),
             notes: Vec::new(),
             restore: None,
+            file: None,
         }
     }
 }
@@ -160,7 +166,8 @@ impl Flags {
             "pidfile" => self.process.pid_file = path()?,
             "daemonize" => self.process.daemonize = line.is_yes()?,
             "supervised" => {
-                self.process.is_supervised = line.choice(&["no", "auto", "systemd", "upstart"])? != "no"
+                let choice = line.choice(&["no", "auto", "systemd", "upstart"])?;
+                self.process.supervisor = (choice != "no").then_some(choice);
             }
             _ => self.set_for_data(line)?,
         }
@@ -187,7 +194,8 @@ impl Flags {
             "rdbcompression" => self.persistence.rdbcompression = line.is_yes()?,
             "save" => self.add_save_rules(&line.joined())?,
             "maxmemory" => {
-                self.max_memory_bytes = size(line.text()?).context("expected a size such as 256mb or 2gb")?
+                self.max_memory_bytes =
+                    parse_redis_size(line.text()?).context("expected a size such as 256mb or 2gb")?
             }
             "maxmemory-policy" => {
                 let names = Policy::ALL.map(|(_, name)| name).join(", ");
@@ -234,9 +242,7 @@ impl Flags {
     fn set_by_table(&mut self, line: &Directive) -> Result<()> {
         let name = match line.name.as_str() {
             "lua-time-limit" => "busy-reply-threshold",
-            "commandlog-execution-slower-than" => "slowlog-log-slower-than",
-            "commandlog-slow-execution-max-len" => "slowlog-max-len",
-            name => name,
+            name => redis_name(name),
         };
         // The table has patterns, which must not match a value that lacks its space.
         ensure!(
@@ -250,11 +256,11 @@ impl Flags {
             .map_err(|why| anyhow!(why))?
         {
             Treatment::Local(number) => drop(self.local.insert(name.into(), number)),
-            Treatment::NoEffect => drop(self.ignored.insert(name.into())),
+            Treatment::NoEffect => drop(self.ignored.insert(name.into(), text.clone())),
         }
         if name == "busy-reply-threshold" {
             // CONFIG only reports it.
-            self.ignored.insert(line.name.clone());
+            self.ignored.insert(line.name.clone(), text);
         }
         // In `--hz $UNSET --requirepass secret`, the second flag would be ignored as a value of the first.
         if !LISTS.split_whitespace().any(|list| list == name)
@@ -315,20 +321,4 @@ fn group(name: &str) -> Result<Option<u32>> {
         .ok()
         .map(Some)
         .context("expected a name in /etc/group, or a number")
-}
-
-/// Parses a size in Redis's units. They ignore case, so `MB` is 2²⁰ bytes, unlike in raftline's own settings.
-fn size(text: &str) -> Option<u64> {
-    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let factor: u64 = match unit.to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" => 1000,
-        "kb" => 1 << 10,
-        "m" => 1_000_000,
-        "mb" => 1 << 20,
-        "g" => 1_000_000_000,
-        "gb" => 1 << 30,
-        _ => return None,
-    };
-    text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor)
 }

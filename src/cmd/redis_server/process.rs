@@ -34,7 +34,7 @@ pub(super) fn arguments(given: &[OsString]) -> Result<Vec<OsString>> {
 
 /// A container ends with its first process, and systemd expects the process that it has started.
 fn detaches(flags: &Flags) -> bool {
-    let is_supervised = flags.process.is_supervised && Systemd::from_environment().is_present();
+    let is_supervised = flags.process.supervisor.is_some() && Systemd::from_environment().is_present();
     flags.process.daemonize && !is_supervised && process::id() != 1
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use super::addresses;
 use super::flags::Flags;
 use crate::base::limits::PATTERNS_MAX_BYTES;
-use crate::client::{DEFAULT_USER, Directives, declare_user, sha256_hex};
+use crate::client::{DEFAULT_USER, Directives, PasswordPolicy, declare_user, sha256_hex};
 use crate::cmd::PORT;
 use crate::config::Settings;
 use crate::kv::{DeliveryMode, StoredUser};
@@ -119,7 +119,28 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
         "tls-replication and tls-cluster do not encrypt the traffic between nodes; also set RAFTLINE_TLS__PEER"
     );
     settings.extensions.persistence = Some(persistence);
+    settings.extensions.directives.password_policy = password_policy(flags, &settings);
     Ok(settings)
+}
+
+fn password_policy(flags: &Flags, settings: &Settings) -> PasswordPolicy {
+    let has_own_users =
+        ["USERS", "USERS_FILE", "PASSWORD_FILE"].map(|key| !is_unset(&format!("RAFTLINE_AUTH__{key}")));
+    let is_local = (settings.extensions.client_addresses.iter()).all(|address| address.ip().is_loopback());
+    if !settings.extensions.rejects_peers {
+        PasswordPolicy::Fixed(
+            "it would hold neither on the other members nor on the peer port: give each node --requirepass, and \
+             restart one at a time",
+        )
+    } else if has_own_users.contains(&true) {
+        PasswordPolicy::Fixed(
+            "a RAFTLINE_AUTH__ variable supplies the users: change it, or the file that it names",
+        )
+    } else if is_protected(flags) && !is_local {
+        PasswordPolicy::Required
+    } else {
+        PasswordPolicy::Optional
+    }
 }
 
 /// Unlike the other replicated settings, these have keys, and so also take effect in a cluster.
@@ -223,6 +244,9 @@ fn apply_to_clients(
     extensions.directives = Directives {
         fixed: reported(flags),
         initial: flags.local.clone(),
+        file: flags.file.clone(),
+        inert: flags.ignored.clone(),
+        password_policy: PasswordPolicy::default(),
         renames: flags.renames.clone(),
     };
     Ok(())
@@ -249,12 +273,19 @@ fn reported(flags: &Flags) -> BTreeMap<&'static str, String> {
     let path = |path: &Path| path.display().to_string();
     let yes = |is_on: bool| String::from(if is_on { "yes" } else { "no" });
     let files = &flags.persistence;
+    let channels = if flags.users.have_all_channels {
+        "allchannels"
+    } else {
+        "resetchannels"
+    };
     BTreeMap::from([
+        ("acl-pubsub-default", channels.into()),
         ("aclfile", path(&flags.users.file)),
         ("aof-load-truncated", yes(files.aof_load_truncated)),
         ("appenddirname", files.appenddirname.clone()),
         ("appendfilename", files.appendfilename.clone()),
         ("bind", flags.bind.join(" ")),
+        ("daemonize", yes(flags.process.daemonize)),
         ("dbfilename", files.dbfilename.clone()),
         ("logfile", path(&flags.process.log_file)),
         ("loglevel", flags.log_level.into()),
@@ -262,8 +293,19 @@ fn reported(flags: &Flags) -> BTreeMap<&'static str, String> {
         ("port", flags.port.to_string()),
         ("protected-mode", yes(is_protected(flags))),
         ("rdbcompression", yes(files.rdbcompression)),
+        ("supervised", flags.process.supervisor.unwrap_or("no").into()),
+        ("tls-auth-clients", yes(!flags.tls.admits_all)),
+        ("tls-ca-cert-file", path(&flags.tls.ca)),
+        ("tls-cert-file", path(&flags.tls.cert)),
+        ("tls-cluster", yes(flags.tls.cluster)),
+        ("tls-key-file", path(&flags.tls.key)),
         ("tls-port", flags.tls.port.to_string()),
+        ("tls-replication", yes(flags.tls.replication)),
         ("unixsocket", path(&flags.socket.path)),
+        (
+            "unixsocketgroup",
+            flags.socket.group.map_or_else(String::new, |id| id.to_string()),
+        ),
         ("unixsocketperm", format!("{:o}", flags.socket.mode.unwrap_or(0))),
     ])
 }
@@ -280,7 +322,7 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
     if !flags.ignored.is_empty() {
         notes.push(format!(
             "no effect: {}",
-            Vec::from_iter(flags.ignored.iter().cloned()).join(", ")
+            Vec::from_iter(flags.ignored.keys().cloned()).join(", ")
         ));
     }
     if flags

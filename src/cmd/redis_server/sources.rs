@@ -34,6 +34,7 @@ pub(super) fn read(arguments: &[OsString]) -> Result<(Flags, Vec<OsString>)> {
     let (line, mut reader) = (CommandLine::parse(arguments)?, Reader::default());
     if let Some(file) = &line.file {
         reader.include(Path::new(file), 1)?;
+        reader.flags.file = Some(file.into());
     }
     if line.reads_input {
         reader.has_pipe = true;

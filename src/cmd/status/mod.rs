@@ -6,6 +6,7 @@ mod shards;
 pub(super) mod table;
 
 use std::fmt;
+use std::mem::take;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -22,7 +23,7 @@ use crate::base::address::is_socket_path;
 use crate::base::words::printable;
 use crate::kv::Split;
 use crate::net::{Resolver, TlsClient};
-use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Resources};
+use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Protection, Resources};
 
 const COLUMNS: [&str; 9] = [
     "ID", "ADDRESS", "ROLE", "VERSION", "TERM", "COMMIT", "APPLIED", "KEYS", "DATA",
@@ -139,6 +140,9 @@ struct Report {
     problems: Vec<String>,
     /// They do not affect the exit code.
     warnings: Vec<String>,
+    /// As the leader sees it. `None` without one, and if it runs an older release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    protection: Option<Protection>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shards: Vec<ShardReport>,
     /// Whether other shards have replaced the first that replied, so that its problems no longer matter.
@@ -169,6 +173,9 @@ impl Report {
             .filter(|view| view.deletion.is_some())
             .max_by_key(|view| view.applied);
         warnings.extend(latest.and_then(|view| view.deletion.clone()));
+        let leader = views.clone().find(|member| Some(member.id) == view.leader);
+        let mut protection = leader.and_then(|leader| leader.protection.clone());
+        warnings.extend(protection.iter_mut().flat_map(|found| take(&mut found.warnings)));
         let is_split = views
             .flat_map(|view| &view.problems)
             .any(|text| text.starts_with(Split::COMPLETE));
@@ -180,6 +187,7 @@ impl Report {
             members: view.members.iter().map(Row::new).collect(),
             problems: if is_split { Vec::new() } else { problems(view) },
             warnings,
+            protection,
             shards: Vec::new(),
             is_split,
         }
@@ -197,7 +205,10 @@ impl Report {
         write_table(out, COLUMNS, self.members.iter().map(Row::cells))?;
         let members = self.members.iter();
         let resources = members.filter_map(|row| Some((row.id, row.resources.as_ref()?)));
-        resources::write_tables(out, &resources.collect::<Vec<_>>())
+        resources::write_tables(out, &resources.collect::<Vec<_>>())?;
+        let line = |protection: &Protection| printable(&protection.to_string());
+        (self.protection.iter())
+            .try_for_each(|protection| writeln!(out, "protection: {}\n", line(protection)))
     }
 }
 

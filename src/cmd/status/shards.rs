@@ -63,7 +63,7 @@ async fn extend(
         Ok(shards) => Shard::check_coverage(shards).err().map(|error| error.to_string()),
         Err(error) => Some(format!("cannot list the shards: {error:#}")),
     };
-    (all.problems, all.warnings) = (Vec::from_iter(problem), Vec::new());
+    (all.problems, all.warnings, all.protection) = (Vec::from_iter(problem), Vec::new(), None);
     let others = listed.iter().flatten().filter(|shard| !shard.is_own);
     let others = others.map(async |shard| {
         let addresses = &shard.addresses;
@@ -116,6 +116,7 @@ fn unreachable(cluster: &str, error: &anyhow::Error) -> Report {
         members: Vec::new(),
         problems: vec![error.to_string().replace("\n ", ";")],
         warnings: Vec::new(),
+        protection: None,
         shards: Vec::new(),
         is_split: false,
     }

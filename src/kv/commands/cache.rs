@@ -18,6 +18,7 @@ operations! {
         219 => V6("CONFIG SET maxmemory") ReplaceMemoryLimit {
             others: SetSettings, policy: Option<Policy>, bytes: u64
         } in Scope::Everything;
+        188 => V8("cluster.cache_databases") ConfigureCacheDatabases { databases: DbSet } in Scope::Internal;
     }
     reads {
         // No entry has `true` in the field, which only keeps the encoding. Tag 211 was never logged.
@@ -36,6 +37,17 @@ impl WriteOp for SetCacheDatabases {
             .iter()
             .try_for_each(|db| store.check_database(db))?;
         store.set_cache(self.databases);
+        Ok(Reply::Ok)
+    }
+}
+
+impl WriteOp for ConfigureCacheDatabases {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
+        db.store_mut().configure_cache(self.databases);
         Ok(Reply::Ok)
     }
 }

@@ -7,7 +7,7 @@
 //! `primitives` has the lengths and strings, and `packed` the containers that Redis nests in a string. `read` turns
 //! every encoding of a value into a series of items, from which `restore` computes its size or builds it. `read_file`
 //! reads the values of a file in the same way, from bytes that its caller supplies. `write` encodes values, for `dump`
-//! and for exports. `write_file` writes a whole state, which `stamp` identifies.
+//! and for exports. `write_file` writes a whole state, which `stamp` identifies and `properties` describe.
 //!
 //! All input is untrusted. No count in it sizes an allocation, and a [`Budget`] is paid before each
 //! step. Every replica decodes a logged payload, so what is accepted, and at what price, is part of the feature level.
@@ -19,6 +19,7 @@ pub(super) mod fuzzing;
 mod lzf;
 mod packed;
 pub(super) mod primitives;
+mod properties;
 mod read;
 mod read_file;
 mod read_stream;
@@ -33,6 +34,7 @@ use crate::kv::{Budget, Code, Error, Item, Store};
 
 pub(super) use dump::dump;
 pub(crate) use primitives::{put_length, put_string};
+pub(crate) use properties::{PROPERTY_PREFIX, USERS_PROPERTY, state_properties};
 pub(crate) use read_file::{FileEvent, file_version, read_file};
 pub(super) use restore::{extend, measure, restore};
 pub(crate) use stamp::{Stamp, file_target, put_end};

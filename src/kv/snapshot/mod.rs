@@ -53,6 +53,7 @@
 //! **Cache.** From level 4, a chunk of kind 61 precedes the records unless `cache-databases` is empty:
 //! `count │ numbers`. From level 5, a chunk of kind 64 follows it once `maxmemory-policy` or `maxmemory` is set:
 //! `0, or 1 and the policy │ bytes`. From level 6, it ends with the byte 1 if those bytes count memory.
+//! From level 8, a chunk of kind 67 precedes that once `cluster.cache_databases` has been applied: `digest`.
 //!
 //! **Shard.** From level 4, a chunk of kind 62 follows the head of a shard: `first slot │ last slot │ whether it is
 //! fenced │ skipped IDs`. From level 5, its roster follows as one string in chunks of kind 63, unless it is empty.
@@ -104,6 +105,7 @@ const ROSTER: u8 = 63;
 const EVICTION: u8 = 64;
 const SPLIT: u8 = 65;
 const READ_LEASE: u8 = 66;
+const CONFIGURED_CACHE: u8 = 67;
 const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.

@@ -9,9 +9,9 @@ use super::collections::PartialCollection;
 use super::listing::{Content, Listing};
 use super::part::{Part, destination};
 use super::{
-    CACHE, CACHED_REPLIES, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD, IMPORT, LEASES, LIBRARIES,
-    POPS, READ_LEASE, RECORDS, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT,
-    STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
+    CACHE, CACHED_REPLIES, CONFIGURED_CACHE, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD, IMPORT,
+    LEASES, LIBRARIES, POPS, READ_LEASE, RECORDS, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD,
+    SPLIT, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::base::slot::SlotRange;
 use crate::kv::apply::encoding::entry::level;
@@ -284,6 +284,7 @@ impl Restore {
             IMPORT => settings.import = Some(reader.field()?),
             SHARD => (settings.shard, settings.id_offset) = (Some(reader.field()?), reader.field()?),
             EVICTION => settings.eviction = reader.field()?,
+            CONFIGURED_CACHE => settings.configured_cache = reader.number()?,
             READ_LEASE => settings.read_lease_hold_ms = reader.number()?,
             _ => self.store.set_cache(reader.field()?),
         }
@@ -313,11 +314,8 @@ impl Restore {
                     false => Err(reader.malformed("invalid number of entries per node")),
                 }
             }
-            (kind @ (IMPORT | CACHE | SHARD), _) if self.store.level() >= FeatureLevel::V4 => {
+            (kind, _) if level_of_setting(kind).is_some_and(|level| self.store.level() >= level) => {
                 self.read_setting(kind, &mut reader)
-            }
-            (EVICTION, _) if self.store.level() >= FeatureLevel::V5 => {
-                self.read_setting(EVICTION, &mut reader)
             }
             (kind @ (ROSTER | SPLIT), _) if self.store.level() >= FeatureLevel::V5 => {
                 self.read_items(&mut reader, kind, 0)
@@ -336,9 +334,6 @@ impl Restore {
             }
             (DELIVERY, _) if self.store.level() >= FeatureLevel::V7 => {
                 self.read_items(&mut reader, DELIVERY, 0)
-            }
-            (READ_LEASE, _) if self.store.level() >= FeatureLevel::V7 => {
-                self.read_setting(READ_LEASE, &mut reader)
             }
             (DATABASE_COUNT, _) => self.read_database_count(&mut reader),
             (DATABASE, _) => self.read_databases(&mut reader),
@@ -747,5 +742,16 @@ fn owned(value: Bytes) -> Bytes {
     match value.is_unique() {
         true => value,
         false => Bytes::copy_from_slice(&value),
+    }
+}
+
+/// The feature level from which a snapshot can have a chunk of this kind, if `read_setting` reads it.
+fn level_of_setting(kind: u8) -> Option<FeatureLevel> {
+    match kind {
+        IMPORT | CACHE | SHARD => Some(FeatureLevel::V4),
+        EVICTION => Some(FeatureLevel::V5),
+        READ_LEASE => Some(FeatureLevel::V7),
+        CONFIGURED_CACHE => Some(FeatureLevel::V8),
+        _ => None,
     }
 }

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CACHE, CACHED_REPLIES, CHUNK_BYTES, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD, IMPORT, LEASES,
-    LIBRARIES, POPS, READ_LEASE, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE,
-    ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION,
-    VERSION_WITH_LEVEL, WAITERS,
+    CACHE, CACHED_REPLIES, CHUNK_BYTES, CONFIGURED_CACHE, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD,
+    IMPORT, LEASES, LIBRARIES, POPS, READ_LEASE, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES,
+    REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS,
+    TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -82,7 +82,12 @@ impl View {
                 .chain(self.waiters.encoded().map(Item::Waiter))
                 .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
                 .chain(self.import().map(Item::Import))
-                .chain(self.cache().map(Item::Cache))
+                .chain(
+                    self.cache()
+                        .map(Item::Cache)
+                        .into_iter()
+                        .chain(self.configured_cache().map(Item::ConfiguredCache)),
+                )
                 .chain(self.eviction().map(Item::Eviction))
                 .chain(
                     self.read_lease_hold_ms()
@@ -162,6 +167,7 @@ enum Item<'a> {
     StreamNodeEntries(u8),
     Import(Import),
     Cache(&'a DbSet),
+    ConfiguredCache(u64),
     Eviction(Eviction),
     ReadLease(u64),
     Shard((Shard, u64)),
@@ -196,6 +202,7 @@ impl<'a> Item<'a> {
             Item::StreamNodeEntries(_) => STREAM_NODE_ENTRIES,
             Item::Import(_) => IMPORT,
             Item::Cache(_) => CACHE,
+            Item::ConfiguredCache(_) => CONFIGURED_CACHE,
             Item::Eviction(_) => EVICTION,
             Item::ReadLease(_) => READ_LEASE,
             Item::Shard(_) => SHARD,
@@ -266,7 +273,7 @@ impl<'a> Item<'a> {
             Item::StreamNodeEntries(count) => put_setting(out, &u64::from(*count)),
             Item::Cache(databases) => put_setting(out, *databases),
             Item::Eviction(eviction) => put_setting(out, eviction),
-            Item::ReadLease(hold_ms) => put_setting(out, hold_ms),
+            Item::ReadLease(number) | Item::ConfiguredCache(number) => put_setting(out, number),
             Item::Shard(shard) => put_setting(out, shard),
             Item::Import(import) => put_setting(out, import),
             Item::DatabaseCount(added) => put_setting(out, &u64::from(*added)),

@@ -188,6 +188,11 @@ impl Settings {
     }
 }
 
+/// Never 0.
+fn digest(databases: &DbSet) -> u64 {
+    hash_words(databases.0).max(1)
+}
+
 impl Store {
     /// Whether the policy of any database evicts.
     #[inline]
@@ -220,6 +225,25 @@ impl Store {
             .eviction
             .policy
             .take_if(|policy| is_cleared || *policy == Policy::NoEviction);
+    }
+
+    /// The value of `cache-databases`.
+    pub(crate) fn cache_databases(&self) -> impl Iterator<Item = DbIndex> {
+        self.settings.cache.iter().flat_map(DbSet::iter)
+    }
+
+    /// Whether this is the `cluster.cache_databases` that a configuration has set last.
+    pub(crate) fn has_configured_cache(&self, databases: &DbSet) -> bool {
+        self.settings.configured_cache == digest(databases)
+    }
+
+    /// Applies `cluster.cache_databases` if it has changed, so that a later `CONFIG SET` stays. Adds missing databases.
+    pub(in crate::kv) fn configure_cache(&mut self, databases: DbSet) {
+        if !self.has_configured_cache(&databases) {
+            self.settings.configured_cache = digest(&databases);
+            self.extend_databases(databases.end());
+            self.set_cache(databases);
+        }
     }
 
     /// Queue libraries set `noeviction` for their own database, `caller`, which must not stop a cache elsewhere.

@@ -116,6 +116,10 @@ impl Store {
         self.unconfirmed.delivery().mode == DeliveryMode::AtLeastOnce
     }
 
+    pub(crate) fn delivery_mode(&self) -> DeliveryMode {
+        self.unconfirmed.delivery().mode
+    }
+
     /// Whether `at-least-once` is in force because of a configuration.
     pub(crate) fn has_configured_at_least_once(&self) -> bool {
         self.delivers_at_least_once() && self.unconfirmed.delivery().is_mode_configured

@@ -83,7 +83,7 @@ impl Store {
         Some(())
     }
 
-    fn extend_databases(&mut self, count: u16) {
+    pub(in crate::kv) fn extend_databases(&mut self, count: u16) {
         self.settings.added_databases = count.max(self.databases()).saturating_sub(DATABASES_DEFAULT);
     }
 }

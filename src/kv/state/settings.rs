@@ -22,6 +22,8 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) import: Option<Import>,
     /// `cache-databases`, unless it is empty.
     pub(in crate::kv) cache: Option<DbSet>,
+    /// The digest of the `cluster.cache_databases` that a leader has applied last, or 0.
+    pub(in crate::kv) configured_cache: u64,
     pub(in crate::kv) eviction: Eviction,
     pub(in crate::kv) shard: Option<Shard>,
     /// The IDs of leases and sessions that a shard has skipped.
@@ -56,6 +58,10 @@ impl Settings {
             .cache
             .as_ref()
             .map_or(weight, |cache| hash_words([weight, hash_words(cache.0)]));
+        let weight = match self.configured_cache {
+            0 => weight,
+            digest => hash_words([weight, u64::from_le_bytes(*b"cachekey"), digest]),
+        };
         let weight = self.eviction.mix_into(weight);
         let weight = self.shard.map_or(weight, |shard| {
             hash_words([weight, shard.to_bits(), self.id_offset])

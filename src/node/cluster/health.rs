@@ -7,6 +7,7 @@
 //! also carries a digest of the users in `[auth]`, and a difference is a problem.
 
 use super::host_check::HostCheck;
+use super::protection::common_settings;
 use crate::kv::{Code, FeatureLevel, Reply};
 use crate::node::context::{Context, Host, list};
 use crate::raft::{Health, NodeId, Term, Ticks};
@@ -95,6 +96,7 @@ impl HealthMonitor {
         self.sent = report;
         self.report_at = now.after(REPORT_INTERVAL_MS);
         report.allowance = cx.own_allowance();
+        report.settings = Some(common_settings(cx));
         report.wall_ms = cx.now.wall_ms;
         report.ticks = Some(now.0);
         report.log_time_ms = cx.established_time_ms();

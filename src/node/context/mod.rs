@@ -71,7 +71,7 @@ pub struct Context {
     /// A leader parks writes until then, to give a snapshot or large copies time to finish. Admission sets it.
     pub writes_paused_until: Ticks,
     /// The last entry with `cluster.delivery` that this node has proposed.
-    pub delivery_entry: EntryId,
+    pub configured_entry: EntryId,
     /// The host carries the messages of read leases, so `promises_lease` may enable them.
     pub has_read_leases: bool,
     pub service: Service,
@@ -102,7 +102,7 @@ impl Context {
             quorum_memory: QuorumMemory::default(),
             trials: TrialBudget::default(),
             writes_paused_until: Ticks(0),
-            delivery_entry: EntryId::default(),
+            configured_entry: EntryId::default(),
             has_read_leases: false,
             log_end: None,
             delays: Delays::default(),

@@ -1,7 +1,8 @@
 //! A replica's configuration.
 
 use crate::base::slot::SlotRange;
-use crate::kv::{DeliveryKeys, Store};
+use crate::kv::{DbSet, DeliveryKeys, Store};
+use crate::node::api::RedisMode;
 use crate::raft::Addresses;
 use crate::transport::JoinSecret;
 
@@ -43,6 +44,8 @@ pub struct Settings {
     pub max_feature_level: Option<u32>,
     /// `cluster.delivery` and `cluster.delivery_except`.
     pub(crate) delivery: Option<DeliveryKeys>,
+    /// `cluster.cache_databases`.
+    pub(crate) cache_databases: Option<DbSet>,
     /// Whether `raftline dev` injects network faults through standard input.
     pub(crate) faults_from_stdin: bool,
     /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.
@@ -53,10 +56,12 @@ pub struct Settings {
     pub(crate) bounds_cache_history: bool,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<std::time::Duration>,
-    /// `redis.mode` is `sentinel`.
-    pub(crate) pins_writes: bool,
-    /// `redis.mode` is `standalone`.
-    pub(crate) is_standalone: bool,
+    /// `redis.mode`, as it is in effect.
+    pub(crate) redis_mode: RedisMode,
+    /// `raft.read_mode` is `lease`.
+    pub(crate) lease_reads: bool,
+    /// The digest of the `rename-command` directives.
+    pub(crate) renames_digest: u64,
     /// A stopping node keeps serving for a while after it has transferred leadership.
     pub(crate) delays_stop: bool,
     /// `cluster.auto_join`.
@@ -98,6 +103,16 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether the writes of applications run only on their own node, while it leads.
+    #[inline]
+    pub(crate) fn pins_writes(&self) -> bool {
+        self.redis_mode == RedisMode::Sentinel
+    }
+
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.redis_mode == RedisMode::Standalone
+    }
+
     /// Sets `shard.slots`. Public for the simulator only.
     #[doc(hidden)]
     pub fn set_slots(&mut self, range: &str) {

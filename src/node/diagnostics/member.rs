@@ -6,8 +6,8 @@ use super::event::Event;
 use super::links::{LinkView, Links};
 use super::samples::Sample;
 use super::trace::Traced;
-use crate::node::api::{Cursor, Member, Resources, Status};
-use crate::node::cluster::{ShardView, versions};
+use crate::node::api::{Cursor, Member, Protection, Resources, Status};
+use crate::node::cluster::{ShardView, protection, versions};
 use crate::node::context::Context;
 use crate::raft::{Index, NodeId};
 
@@ -40,9 +40,11 @@ pub struct MemberView {
     /// The line of `STATUS` on a recent bulk deletion. It omits the user, because the admin port needs no login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deletion: Option<String>,
-    /// `None` for a member that runs an older release.
+    /// This and the next are `None` for a member that runs an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Protection>,
     /// The latest membership, including this member.
     pub peers: Vec<PeerView>,
     pub history: History,
@@ -132,6 +134,7 @@ impl MemberView {
             problems: status.problems,
             deletion: None,
             resources: Some(resources),
+            protection: Some(protection(cx)),
             peers: status.members.into_iter().map(peer).collect(),
             history,
             shards: Vec::new(),

@@ -17,6 +17,7 @@ pub(crate) struct Availability {
     leads: AtomicBool,
     is_out_of_service: AtomicBool,
     election_ms: AtomicU64,
+    leaderless_ms: AtomicU64,
 }
 
 impl Availability {
@@ -28,6 +29,8 @@ impl Availability {
         self.rejects_all.store(outlook.rejects_all, Relaxed);
         self.is_out_of_service.store(is_out, Relaxed);
         self.has_leader.store(outlook.leaderless_ms.is_none(), Relaxed);
+        self.leaderless_ms
+            .store(outlook.leaderless_ms.unwrap_or(0), Relaxed);
         self.leads.store(outlook.leads, Relaxed);
         self.election_ms.store(outlook.election_ms, Relaxed);
     }
@@ -39,6 +42,11 @@ impl Availability {
 
     pub(crate) fn has_leader(&self) -> bool {
         self.has_leader.load(Relaxed)
+    }
+
+    /// For how long the node has known no leader.
+    pub(crate) fn leaderless(&self) -> Duration {
+        Duration::from_millis(self.leaderless_ms.load(Relaxed))
     }
 
     pub(crate) fn leads(&self) -> bool {

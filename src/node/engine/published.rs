@@ -15,8 +15,8 @@ use crate::kv::{
     CacheCounts, DataVersion, DatabaseSize, ExecutionBudget, FeatureLevel, RedeliveryCounts, ScriptCounts,
     Shard, Store,
 };
-use crate::node::api::{Presence, Resources, Versions};
-use crate::node::cluster::{lacks_level, wall_clock_error_ms};
+use crate::node::api::{Presence, Protection, Resources, Versions};
+use crate::node::cluster::{lacks_level, protection, wall_clock_error_ms};
 use crate::node::replica::Replica;
 use crate::storage::HistoryExtent;
 
@@ -52,6 +52,7 @@ pub(crate) struct Statistics {
     pub(crate) cache_counts: CacheCounts,
     pub(crate) data_version: DataVersion,
     pub(crate) resources: Resources,
+    pub(crate) protection: Protection,
     /// The number of keys that clients wait for, and of those for which consumers of a group wait.
     pub(crate) blocking_keys: (usize, usize),
 }
@@ -155,6 +156,7 @@ impl Published {
         let statistics = Statistics {
             versions: replica.versions(),
             resources: replica.resources(),
+            protection: protection(replica.context()),
             blocking_keys: replica.blocking_keys(),
             ..Statistics::of(&replica.context().store)
         };

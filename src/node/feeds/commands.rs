@@ -4,6 +4,8 @@ use std::fmt::Debug;
 use std::panic::RefUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
 use crate::base::counter::HitCounters;
 use crate::kv::{CommandInfo, Lookups};
 
@@ -29,6 +31,14 @@ pub(crate) struct CallCounts {
 pub(crate) struct Renames(Vec<(Vec<u8>, Option<&'static str>)>);
 
 impl Renames {
+    /// Independent of the order of the directives, and 0 without any.
+    pub(crate) fn digest(&self) -> u64 {
+        let of = |(name, command): &(Vec<u8>, Option<&str>)| {
+            xxh3_64_with_seed(name, xxh3_64(command.unwrap_or_default().as_bytes()))
+        };
+        self.0.iter().map(of).fold(0, u64::wrapping_add)
+    }
+
     pub(crate) fn set(&mut self, name: &[u8], command: Option<&'static str>) {
         self.0.push((name.into(), command));
     }

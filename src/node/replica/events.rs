@@ -4,7 +4,7 @@ use super::Replica;
 use super::recency::Page;
 use crate::node::api::Stamp;
 use crate::node::cluster::{
-    allowed_level, assign_slots, configure_delivery, delayed_write, has_slow_log, learn_time_from,
+    allowed_level, assign_slots, configure_settings, delayed_write, has_slow_log, learn_time_from,
     raise_level, review_disks, review_read_leases,
 };
 use crate::node::context::{Host, SnapshotEvent};
@@ -250,7 +250,7 @@ impl<C> Replica<C> {
             self.clocks.review(&mut self.cx);
         }
         assign_slots(&mut self.cx);
-        configure_delivery(&mut self.cx);
+        configure_settings(&mut self.cx);
         review_read_leases(&mut self.cx);
         if self.needs_space() {
             let defect = match self.space.is_gone() {

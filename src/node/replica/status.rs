@@ -8,7 +8,7 @@ use crate::base::words::plain_error;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions};
 use crate::node::cluster::{
-    HostCheck, delivery_problem, health_problems, level_problem, slots_problem, versions,
+    HostCheck, cache_problem, delivery_problem, health_problems, level_problem, slots_problem, versions,
 };
 use crate::node::context::Service;
 use crate::node::memory::Limit;
@@ -46,7 +46,7 @@ impl<C> Replica<C> {
     #[inline]
     pub(super) fn watch_service(&mut self) {
         let is_out = self.cx.raft.leader().is_none()
-            && (self.cx.settings.pins_writes || self.cx.store.delivers_at_least_once())
+            && (self.cx.settings.pins_writes() || self.cx.store.delivers_at_least_once())
             && self.roster.leaderless_ms(self.cx.without_gaps()) >= self.cx.give_up_ms();
         self.cx.service = match (is_out, self.cx.service) {
             (false, _) => Service::Normal,
@@ -229,6 +229,7 @@ impl<C> Replica<C> {
         problems.extend(slots_problem(&self.cx, self.health.directory()));
         problems.extend(level_problem(&self.cx));
         problems.extend(delivery_problem(&self.cx, self.is_behind()));
+        problems.extend(cache_problem(&self.cx, self.is_behind()));
         problems.extend(self.health.host_problems(&self.cx));
         problems.iter().map(|text| plain_error(text)).collect()
     }

@@ -18,7 +18,8 @@ use crate::kv::{
     Reply, ScriptCounts, Shard,
 };
 use crate::node::api::{
-    Answer, Inspection, Operation, Outcome, Resources, Stages, Stamp, Submission, Task, Tasks, Versions,
+    Answer, Inspection, Operation, Outcome, Protection, Resources, Stages, Stamp, Submission, Task, Tasks,
+    Versions,
 };
 use crate::node::cluster::Directory;
 use crate::node::engine::{AppliedUsers, Availability, Inputs, Published, Shared};
@@ -193,6 +194,11 @@ impl Node {
     /// The resources that the replica knows, as of the latest reply to [`Operation::Status`].
     pub(crate) fn resources(&self) -> Resources {
         self.published().statistics().resources.clone()
+    }
+
+    /// As of the latest reply to [`Operation::Status`].
+    pub(crate) fn protection(&self) -> Protection {
+        self.published().statistics().protection.clone()
     }
 
     /// The number of keys that clients wait for, and of those for which consumers of a group wait, as of the latest

@@ -1,7 +1,4 @@
-//! The settings that a save carries, so that a restore into a new volume has them too.
-//!
-//! Each is an RDB property `raftline-NAME`, which is absent at its default. Of the users, a save has only their number,
-//! because dumps are passed around more freely than password hashes.
+//! The properties of a save: those of its state, and a raised `maxmemory`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,11 +7,10 @@ use std::{fmt, fs};
 use bytes::Bytes;
 
 use crate::kv::Store;
+use crate::kv::rdb::{PROPERTY_PREFIX, USERS_PROPERTY, state_properties};
 use crate::storage::REDIS_EVICTION_NAME;
 
-const PREFIX: &str = "raftline-";
 const RAISED: &str = "raised-maxmemory";
-const USERS: &str = "users";
 
 /// A `maxmemory` that stands for a lower directive, which held the same keys in Redis.
 #[derive(Clone, Copy, Debug)]
@@ -62,15 +58,9 @@ pub(super) fn properties(store: &Store, data_dir: &Path) -> Vec<(String, Bytes)>
         }
         raised.to_string().into()
     });
-    let users = Some(store.users().iter().count()).filter(|count| *count > 0);
-    let settings = Store::INHERITED.map(|name| (name, store.inherited_setting(name)));
-    let others = [
-        (RAISED, raised),
-        (USERS, users.map(|count| count.to_string().into())),
-    ];
-    let all = settings.into_iter().chain(others);
-    all.filter_map(|(name, value)| Some((format!("{PREFIX}{name}"), value?)))
-        .collect()
+    let mut all = state_properties(store);
+    all.extend(raised.map(|value| (format!("{PROPERTY_PREFIX}{RAISED}"), value)));
+    all
 }
 
 /// Those that a load has read. The values are not validated.
@@ -80,9 +70,9 @@ pub(crate) struct Properties(BTreeMap<&'static str, Bytes>);
 impl Properties {
     /// Ignores a property that is not one of these.
     pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) {
-        let mut names = Store::INHERITED.into_iter().chain([RAISED, USERS]);
+        let mut names = Store::INHERITED.into_iter().chain([RAISED, USERS_PROPERTY]);
         if let Some(known) =
-            names.find(|known| name.strip_prefix(PREFIX.as_bytes()) == Some(known.as_bytes()))
+            names.find(|known| name.strip_prefix(PROPERTY_PREFIX.as_bytes()) == Some(known.as_bytes()))
         {
             self.0.insert(known, Bytes::copy_from_slice(value));
         }
@@ -99,6 +89,6 @@ impl Properties {
 
     /// The number of users that the node had stored, unless it had none.
     pub(crate) fn users(&self) -> Option<u64> {
-        str::from_utf8(self.0.get(USERS)?).ok()?.parse().ok()
+        str::from_utf8(self.0.get(USERS_PROPERTY)?).ok()?.parse().ok()
     }
 }

@@ -96,6 +96,7 @@ impl Saver {
         let requests = service
             .saves
             .write_files(persistence.appendonly, extensions.is_volatile);
+        service.saves.set_valkey(persistence.is_valkey);
         let stop = CancellationToken::new();
         let saver = Arc::new(Saver {
             persistence,

@@ -472,6 +472,29 @@ pub struct Report {
     /// The sender hands leadership over, and has yet to answer the last writes of its clients.
     #[prost(bool, tag = "28")]
     pub draining: bool,
+    #[prost(message, optional, tag = "29")]
+    pub settings: ::core::option::Option<CommonSettings>,
+}
+/// The settings that all members should share. Nodes compare them only to warn of a difference.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommonSettings {
+    #[prost(bool, tag = "1")]
+    pub lease_reads: bool,
+    /// 0 to 3: auto, cluster, sentinel, standalone.
+    #[prost(uint32, tag = "2")]
+    pub redis_mode: u32,
+    #[prost(uint64, tag = "3")]
+    pub history_ms: u64,
+    /// For these two, 0 is no limit.
+    #[prost(uint64, tag = "4")]
+    pub max_resident_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub max_memory_bytes: u64,
+    #[prost(uint64, tag = "6")]
+    pub max_execution_ms: u64,
+    /// The digest of the `rename-command` directives.
+    #[prost(uint64, tag = "7")]
+    pub renames_digest: u64,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

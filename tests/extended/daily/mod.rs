@@ -3,10 +3,12 @@
 mod affinity;
 mod backups;
 mod databases;
+pub mod dumps;
 mod following;
 mod lock;
 mod monitoring;
 mod moving;
+mod protection;
 mod sharding;
 mod sizing;
 mod slots;

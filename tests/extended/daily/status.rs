@@ -7,7 +7,7 @@ use support::wait::{SOON, wait_until};
 
 use super::{expect, run};
 
-fn wait_for_status(cluster: &Cluster, code: i32, parts: &[&str]) {
+pub fn wait_for_status(cluster: &Cluster, code: i32, parts: &[&str]) {
     wait_until("the status", SOON, || {
         let (actual, text) = run(cluster, 1, "raftline status");
         (actual == code && parts.iter().all(|part| text.contains(part)))
@@ -55,6 +55,16 @@ fn status_follows_the_loss_of_nodes() {
 
     cluster.kill_9(2);
     wait_for_status(&cluster, 1, &["is unavailable", "no quorum"]);
+    wait_until("the duration of the outage", SOON, || {
+        let lines = cluster.call(1, "INFO replication").into_texts();
+        let seconds = lines
+            .iter()
+            .find_map(|line| line.strip_prefix("master_link_down_since_seconds:"));
+        seconds
+            .is_some_and(|seconds| seconds != "0")
+            .then_some(())
+            .ok_or(lines)
+    });
     cluster.kill_9(1);
     expect(&cluster, "raftline status", 1, &["no node reported"]);
 }

@@ -141,7 +141,8 @@ fn cache_databases_is_a_directive() {
             "--cache-databases 1 20 --databases 21 --maxmemory-policy volatile-lru",
             "21,1 20,volatile-lru,",
         ),
-        ("", "21,,noeviction,"),
+        ("", "21,1 20,volatile-lru,"),
+        ("--cache-databases ''", "21,,noeviction,"),
     ] {
         volume.flags = flags(line);
         let values = values(&mut volume.start(&raftline()));
@@ -211,5 +212,29 @@ fn an_absent_directive_keeps_the_exceptions_of_config_set() {
         });
         node.stop();
         assert_eq!(node.log().contains("a comma is part"), after.contains(','));
+    }
+}
+
+#[test]
+fn a_member_takes_cache_databases_but_no_password_at_runtime() {
+    let mut volume = Volume::new(&[]);
+    volume.start(&raftline()).stop();
+    volume.join(1);
+    volume.flags = flags("--cache-databases 1");
+    let mut node = volume.start(&raftline());
+    node.wait_for_status("evicts from database 1", true);
+    assert_eq!(
+        node.client.call("CONFIG SET requirepass pw").unwrap().code(),
+        Some("ERR")
+    );
+    node.wait_for_log("has not changed requirepass");
+}
+
+#[test]
+fn a_dump_from_redis_cli_has_the_settings_of_a_save() {
+    if Product::Redis7.program().is_some() {
+        let ((node, _source), volume) = (saved(), Volume::new(&[]));
+        crate::daily::dumps::dump(Product::Redis7, node.address, &volume.path(""), &[]).unwrap();
+        assert_eq!(values(&mut volume.start(&raftline())), SAVED);
     }
 }

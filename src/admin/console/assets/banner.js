@@ -46,22 +46,40 @@ function verdictOf(frame) {
     return { tone: "warn", title, text };
   }
   if (frame.health === "healthy") {
-    const spare = voters.length - needed;
-    const text = `The cluster tolerates ${spare || "no"} node failure${spare === 1 ? "" : "s"}.`;
-    return { tone: "good", title: "Healthy", text };
+    return { tone: "good", title: "Healthy", text: tolerance(voters.length - needed) };
   }
-  return { tone: "warn", title: "Degraded", text: "The cluster has a leader, but a member or link needs attention." };
+  const spare = leader?.view?.protection?.failures_tolerated;
+  const text = "The cluster has a leader, but a member or link needs attention.";
+  return { tone: "warn", title: "Degraded", text: spare === undefined ? text : `${text} ${tolerance(spare)}` };
+}
+
+/** @param {number} spare */
+function tolerance(spare) {
+  return `The cluster tolerates ${spare || "no"} node failure${spare === 1 ? "" : "s"}.`;
 }
 
 /**
- * Lists a problem or a recent bulk deletion once, even if several members report it with different durations.
+ * The settings that protect the data, as the leader has them.
+ * @param {Frame} frame
+ */
+function protectionOf(frame) {
+  const protection = leaderOf(frame)?.view?.protection;
+  if (!protection) return undefined;
+  const { delivery, eviction_policy: policy, cache_databases: caches, read_mode: reads } = protection;
+  const databases = `database${caches.length === 1 ? "" : "s"} ${caches.join(", ")}`;
+  const eviction = policy ? `from ${caches.length > 0 ? databases : "every database"} (${policy})` : "nothing";
+  return html("p", { id: "protection" }, `Delivery ${delivery} · evicts ${eviction} · ${reads} reads`);
+}
+
+/**
+ * Lists a problem, a warning or a bulk deletion once, even if several members report it with different durations.
  * @param {Frame} frame
  */
 function problemsOf(frame) {
   /** @type {Map<string, { text: string, ids: number[] }>} */
   const groups = new Map();
   for (const { id, view } of frame.members) {
-    for (const text of view?.problems.concat(view.deletion ?? []) ?? []) {
+    for (const text of view?.problems.concat(view.deletion ?? [], view.protection?.warnings ?? []) ?? []) {
       const key = text.replace(/ for \d+ s/, "");
       groups.set(key, { text, ids: [...(groups.get(key)?.ids ?? []), id] });
     }
@@ -105,6 +123,7 @@ export function renderBanner(frame, events) {
     verdictOf(frame),
     html("dl", {}, ...figures.map(([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value)))),
     html("ul", { id: "problems", hidden: problems.length === 0 && "", tabindex: 0 }, ...problems),
+    protectionOf(frame),
     election &&
       election.receivedAt <= frame.at &&
       html(

@@ -46,9 +46,19 @@ interface MemberView {
   problems: string[];
   deletion?: string;
   resources?: Resources;
+  protection?: Protection;
   shards?: ShardView[];
   peers: { id: number; link: Link | null; progress: Progress | null }[];
   history: { cursor: Cursor; events: RaftEvent[]; samples: Sample[]; messages: Traced[] };
+}
+
+interface Protection {
+  failures_tolerated: number;
+  delivery: string;
+  eviction_policy: string | null;
+  cache_databases: number[];
+  read_mode: string;
+  warnings?: string[];
 }
 
 interface ShardView {

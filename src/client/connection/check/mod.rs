@@ -2,7 +2,7 @@
 //!
 //! | When | Check | Modules |
 //! | --- | --- | --- |
-//! | Once, while the arguments exist | [`screen`] | `routing`, `observe` |
+//! | Once, while the arguments exist | [`screen`] | `sync`, `routing`, `observe` |
 //! | Whenever it is next in line | [`Gate::admits`] | `loading`, `suspect`, `rules`, `order`, `link`, `admission` |
 //! | While it is deferred | [`has_closed`], [`Gate::prepare`] | `suspect`, `greeting`, `prepare`, `admission` |
 //! | As it starts | [`restrict_subscriber`], [`check_database`] | `rules` |
@@ -19,6 +19,7 @@ mod prepare;
 mod routing;
 mod rules;
 mod suspect;
+mod sync;
 
 use super::state::{Context, Request};
 use crate::client::commands::{Action, CommandId};
@@ -40,6 +41,9 @@ pub(super) fn screen(
     protocol: Protocol,
     argv: &Argv,
 ) {
+    if command.is_none() {
+        sync::screen(cx, action, argv);
+    }
     if let Some(shard) = cx.service.node.shard() {
         routing::check_on_shard(cx, shard, action, command, protocol, argv);
     }

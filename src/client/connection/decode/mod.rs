@@ -99,12 +99,10 @@ fn parse(cx: &Context<'_>, command: Option<CommandId>, argv: &mut Argv) -> Resul
         argv.text = Bytes::copy_from_slice(&argv.text);
     }
     // The level keeps the members of a mixed cluster from treating one transaction differently.
-    let action =
-        match cx.transaction.is_open() && cx.service.node.published().level() >= Some(FeatureLevel::V8) {
-            true => cx.session.access().parse_queued(command, argv),
-            false => cx.session.access().parse(command, argv),
-        };
-    action.inspect_err(|error| cx.service.replicas.on_rejected(argv, error))
+    match cx.transaction.is_open() && cx.service.node.published().level() >= Some(FeatureLevel::V8) {
+        true => cx.session.access().parse_queued(command, argv),
+        false => cx.session.access().parse(command, argv),
+    }
 }
 
 /// Fails if a request has too many arguments to be parsed in the free memory.

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::invalidations::put_invalidations;
 use super::writer::Writer;
+use crate::client::commands::DumpOptions;
 use crate::client::connection::state::link::{Link, Point, WaitSoFar};
 use crate::client::connection::state::{Context, Phase};
 use crate::kv::encode_reply;
@@ -91,6 +92,7 @@ fn is_bound_to_node(cx: &Context<'_>) -> bool {
         || cx.database.is_ambiguous()
         || cx.push.is_active()
         || cx.session.is_monitor()
+        || cx.session.dump_options != DumpOptions::default()
         || cx.session.client().is_redirect_target()
         || cx
             .tracking

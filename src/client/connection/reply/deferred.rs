@@ -12,10 +12,9 @@ use crate::client::connection::state::{Context, Counter, Deferred, Part, Step, w
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::service::Service;
-use crate::client::service::mode::RedisMode;
 use crate::client::service::quantum::Quantum;
 use crate::kv::Reply;
-use crate::node::Invalidation;
+use crate::node::{Invalidation, RedisMode};
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     pub(super) async fn put_deferred(

@@ -17,9 +17,8 @@ use crate::base::words::nonzero;
 use crate::client::commands::flag;
 use crate::client::connection::state::{ABANDONED, Context, Phase, Slot, State, Trace, slots};
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::client::service::mode::RedisMode;
 use crate::kv::{Code, Error};
-use crate::node::{Invalidation, Withdrawal, is_stopping};
+use crate::node::{Invalidation, RedisMode, Withdrawal, is_stopping};
 
 /// A connection counts as new for this long after its first request could have timed out.
 const NEW_MARGIN: Duration = Duration::from_secs(1);

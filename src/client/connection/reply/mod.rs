@@ -5,7 +5,7 @@
 //! | `outcomes` | Completes a request's slot with what the node has returned |
 //! | `ready` | Takes the complete slots from the pipeline, and chooses among the modules below |
 //! | `hangup` | Closes the connection instead of replying with an error |
-//! | `deferred`, `local`, `views`, `large_read` | Replies that take further work |
+//! | `deferred`, `local`, `views`, `large_read`, `dump` | Replies that take further work |
 //! | `messages`, `invalidations`, `events` | What the client gets between replies |
 //! | `writer`, `pinning` | Encoding and flushing, and the memory that a slow reader holds meanwhile |
 //! | `checkpoint` | What a proxy needs in order to continue on another link |
@@ -14,6 +14,7 @@
 mod checkpoint;
 mod closing;
 mod deferred;
+mod dump;
 mod events;
 mod hangup;
 mod invalidations;

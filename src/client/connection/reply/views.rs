@@ -8,7 +8,7 @@ use tokio::task::{spawn_blocking, yield_now};
 
 use super::large_read;
 use super::writer::Writer;
-use crate::client::commands::{ScanStep, ViewRead};
+use crate::client::commands::{BackupKind, ScanStep, ViewRead};
 use crate::client::connection::state::{Context, WRITE_BYTES};
 use crate::client::protocol::reply::Encoding;
 use crate::client::scan::range::{RangeEncoder, random_key};
@@ -25,7 +25,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         read: Box<ViewRead>,
     ) -> io::Result<()> {
         match *read {
-            ViewRead::Backup { .. } => self.put_backup(cx, encoding, view).await,
+            ViewRead::Backup(BackupKind::Dump) => {
+                drop(view);
+                Box::pin(self.put_dump(cx, encoding)).await
+            }
+            ViewRead::Backup(_) => self.put_backup(cx, encoding, view).await,
             _ if view.shard().is_some_and(|shard| shard.is_fenced) => {
                 self.put(cx, encoding, &Shard::fenced().into()).await
             }

@@ -26,10 +26,9 @@ use super::wait::Wait;
 use crate::client::census::Rounds;
 use crate::client::introspection::replicated;
 use crate::client::service::Service;
-use crate::client::service::mode::RedisMode;
 use crate::client::service::quantum::Quantum;
 use crate::kv::TRANSACTION_MAX_BYTES;
-use crate::node::{Outcome, Stamp, Task, Tasks};
+use crate::node::{Outcome, RedisMode, Stamp, Task, Tasks};
 
 pub(crate) struct Context<'a> {
     pub(crate) service: &'a Arc<Service>,

@@ -12,10 +12,9 @@ use crate::client::introspection::info::info_while_loading;
 use crate::client::introspection::{administration, config, replicated};
 use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
-use crate::client::service::mode::RedisMode;
 use crate::client::service::registry::Client;
 use crate::kv::{Code, DbIndex, Error, Reply};
-use crate::node::{Operation, Outcome, ReadMode, Task};
+use crate::node::{Operation, Outcome, ReadMode, RedisMode, Task};
 
 /// A command that has yet to produce its reply, and the outcome of its task.
 pub(crate) struct Resumed(pub(crate) Local, pub(crate) Option<Outcome>);

@@ -13,7 +13,7 @@ use super::handshake::Probe;
 use super::monitor::Monitor;
 use crate::client::acl::auth::{Access, no_auth};
 use crate::client::commands::login::Login;
-use crate::client::commands::{CommandSpec, ConnectionAction, LibraryField, flag};
+use crate::client::commands::{CommandSpec, ConnectionAction, DumpOptions, LibraryField, flag};
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::{Response, map, value};
 use crate::client::service::persona::{Clue, Persona, Trait};
@@ -31,6 +31,7 @@ pub(crate) struct Session {
     replies: Replies,
     /// Set by CLIENT NO-TOUCH ON.
     pub(crate) no_touch: bool,
+    pub(crate) dump_options: DumpOptions,
     /// Whether the client has sent READ.
     is_mode_explicit: bool,
     /// Set if it reads stale data because it sent READ or READONLY.
@@ -71,6 +72,7 @@ impl Session {
             resp3: false,
             replies: Replies::On,
             no_touch: false,
+            dump_options: DumpOptions::default(),
             is_mode_explicit: false,
             stale_reader: None,
             began_with_masters: false,
@@ -190,6 +192,7 @@ impl Session {
                 self.client.details().library_version = value;
             }
             ConnectionAction::NoTouch(is_on) => self.no_touch = is_on,
+            ConnectionAction::DumpOptions(options) => self.dump_options.add(options),
             ConnectionAction::Replies(true) => self.replies = Replies::On,
             ConnectionAction::Replies(false) => self.replies = Replies::Off,
             // This one and the next.

@@ -68,7 +68,7 @@ impl Reads {
             |write: &Mutation| write.has_script() && !matches!(spec.name, "SCRIPT" | "FUNCTION");
         let is_script = action.mutation().is_some_and(runs_script);
         let scope = match action {
-            Action::View(read) => return (!matches!(**read, ViewRead::Backup { .. })).then(Reads::default),
+            Action::View(read) => return (!matches!(**read, ViewRead::Backup(_))).then(Reads::default),
             Action::Read(_) | Action::Describe(_) => action.scope()?,
             Action::Write(_) | Action::Block(_) if is_read => action.scope()?,
             _ => action.scope().filter(|_| is_script)?,

@@ -3,7 +3,7 @@
 use super::link::recover;
 use super::tasks::{block_task, read_task, route_write};
 use super::transaction::route_transaction;
-use crate::client::commands::{Action, ConnectionAction, Local, RetryId, ViewRead};
+use crate::client::commands::{Action, BackupKind, ConnectionAction, Local, RetryId, ViewRead};
 use crate::client::connection::state::{Context, Continuation, Deferred, Phase, Trace, local, slots};
 use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::Response;
@@ -66,7 +66,7 @@ fn route(
         Action::View(read) => {
             let task = match scan::extent(&cx.service.cursors, &read) {
                 Some(range) => Task::Listing(Box::new(range), db, mode),
-                None if matches!(*read, ViewRead::Backup { is_stale: true }) => Task::Rescue(Rescue::State),
+                None if matches!(*read, ViewRead::Backup(BackupKind::Stale)) => Task::Rescue(Rescue::State),
                 // Tools compute writes from a backup, so it must not depend on a lease's clock.
                 None => Task::in_database(db, Operation::View(ReadMode::Quorum)),
             };

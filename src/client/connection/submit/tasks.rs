@@ -7,9 +7,8 @@ use bytes::Bytes;
 
 use crate::client::commands::RetryId;
 use crate::client::connection::state::{Context, Continuation, Receivers, linearizable};
-use crate::client::service::mode::RedisMode;
 use crate::kv::{Blocking, Dedup, Mutation, Read, Scope, User, Write};
-use crate::node::{Permit, ReadMode, Task};
+use crate::node::{Permit, ReadMode, RedisMode, Task};
 
 #[inline]
 pub(super) fn read_task(cx: &Context<'_>, read: Read, mode: ReadMode) -> Task {

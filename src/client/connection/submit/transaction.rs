@@ -8,9 +8,8 @@ use crate::client::connection::state::{
 };
 use crate::client::protocol::reply::Response;
 use crate::client::service::denials::Denial;
-use crate::client::service::mode::RedisMode;
 use crate::kv::{Code, Error, Reply, Revisions};
-use crate::node::{Operation, Task};
+use crate::node::{Operation, RedisMode, Task};
 
 /// The messages whose receivers on other members are requested when EXEC starts. The rest follow the commit.
 const EARLY_MESSAGES_MAX: usize = 1024;

@@ -3,7 +3,7 @@
 use tokio::io::DuplexStream;
 
 use super::*;
-use crate::client::RedisMode::{self, Auto, Cluster, Standalone};
+use crate::node::RedisMode::{self, Auto, Cluster, Standalone};
 use crate::node::{Role, Status};
 use crate::raft::NodeId;
 

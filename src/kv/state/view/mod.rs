@@ -334,6 +334,11 @@ impl View {
         Some(self.settings.read_lease_hold_ms).filter(|ms| *ms > 0)
     }
 
+    /// `None` while it is 0.
+    pub(in crate::kv) fn configured_cache(&self) -> Option<u64> {
+        Some(self.settings.configured_cache).filter(|digest| *digest > 0)
+    }
+
     pub(in crate::kv) fn cache(&self) -> Option<&DbSet> {
         self.settings.cache.as_ref()
     }

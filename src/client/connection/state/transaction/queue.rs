@@ -142,7 +142,7 @@ fn listing_step(read: ViewRead, trace: &mut Trace) -> Result<Statement, Error> {
             Mutation::Script(Box::new(scan.into_script())).into()
         }
         ViewRead::RandomKey => KeyListing::Random.into(),
-        ViewRead::Slot { .. } | ViewRead::Backup { .. } => return Err(not_allowed()),
+        ViewRead::Slot { .. } | ViewRead::Backup(_) => return Err(not_allowed()),
     })
 }
 

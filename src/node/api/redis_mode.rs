@@ -15,13 +15,22 @@ pub(crate) enum RedisMode {
 }
 
 impl RedisMode {
+    /// In the order of the variants, whose numbers members send to each other.
+    const ALL: [(RedisMode, &'static str); 4] = [
+        (RedisMode::Auto, "auto"),
+        (RedisMode::Cluster, "cluster"),
+        (RedisMode::Sentinel, "sentinel"),
+        (RedisMode::Standalone, "standalone"),
+    ];
+
     pub(crate) fn parse(name: &str) -> Option<RedisMode> {
-        match name {
-            "auto" => Some(RedisMode::Auto),
-            "cluster" => Some(RedisMode::Cluster),
-            "sentinel" => Some(RedisMode::Sentinel),
-            "standalone" => Some(RedisMode::Standalone),
-            _ => None,
-        }
+        let found = RedisMode::ALL.iter().find(|(_, known)| *known == name);
+        found.map(|(mode, _)| *mode)
+    }
+
+    /// The name of the variant with this number.
+    pub(crate) fn name_of(number: u64) -> &'static str {
+        let found = RedisMode::ALL.iter().find(|(mode, _)| *mode as u64 == number);
+        found.map_or("an unknown mode", |(_, name)| name)
     }
 }

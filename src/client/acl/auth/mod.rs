@@ -3,6 +3,8 @@
 //! Both can change at any time. [`Users`] then gets a new version, and each connection's [`Access`] looks its user up
 //! again before the next request. Users whose entry is unchanged are not affected.
 
+mod requirepass;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,6 +25,7 @@ use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login, Password};
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{self, Action, CommandId, ConnectionAction, TransactionAction, err, flag};
+pub(crate) use requirepass::PasswordPolicy;
 
 /// A configured user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +93,8 @@ pub(super) struct Account {
     stored: Option<Arc<StoredUser>>,
     /// See [`UserLimits::declared`].
     pub(super) declared: Option<Arc<StoredUser>>,
+    /// Whether CONFIG SET has changed its password, which logs out no connection.
+    keeps_logins: bool,
 }
 
 /// The identity and permissions of one connection.
@@ -178,6 +183,7 @@ impl Users {
             rights,
             stored: None,
             declared: None,
+            keeps_logins: false,
         }
     }
 
@@ -312,7 +318,7 @@ impl Users {
 
     /// `proves` tells whether the connection has shown a password.
     fn identity(&self, account: Arc<Account>, proves: impl Fn(&Verifier) -> bool) -> Option<Identity> {
-        if account.needs_no_password() {
+        if account.needs_no_password() || account.keeps_logins {
             return Some(Identity::Known(account, None));
         }
         if account.stored.is_none() {
@@ -422,6 +428,12 @@ impl Access {
             let account = self.users.account(own.name.as_bytes());
             account.filter(|account| account.created() == own.created())
         });
+        let same = match self.identity {
+            Identity::Open => {
+                (self.users.account(DEFAULT_USER.as_bytes())).filter(|default| default.keeps_logins)
+            }
+            _ => same,
+        };
         let now = same.and_then(|account| self.users.identity(account, |one| Some(*one.hash()) == used));
         let now = now.unwrap_or_else(|| match self.stored_user() {
             // The requests of a deleted user must not run as `default`.
@@ -434,7 +446,8 @@ impl Access {
             | (Identity::Suspended(before), Identity::Suspended(now)) => {
                 Arc::ptr_eq(&before.permissions, &now.permissions)
             }
-            (Identity::Open, Identity::Open) | (Identity::Anonymous, Identity::Anonymous) => true,
+            (Identity::Open, Identity::Open | Identity::Known(..))
+            | (Identity::Anonymous, Identity::Anonymous) => true,
             _ => false,
         };
         self.identity = now;

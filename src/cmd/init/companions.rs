@@ -1,0 +1,45 @@
+//! The files of a new cluster for the programs beside its nodes: the proxy and Prometheus.
+
+use super::authority::Authority;
+use super::cluster::Cluster;
+use super::files::Files;
+
+pub(super) const PROXY_DIRECTORY: &str = "proxy";
+pub(super) const PROXY_FILE: &str = "proxy/proxy.env";
+pub(super) const PROMETHEUS_FILE: &str = "prometheus.yml";
+
+/// The proxy's user must read it, so it does not share the name of a node's private copy.
+const PROXY_CA: &str = "proxy-ca.pem";
+
+pub(super) fn add(files: &mut Files, cluster: &Cluster, authority: &Authority) {
+    if has_proxy(cluster) {
+        let addresses = Vec::from_iter(cluster.nodes().iter().map(|node| node.host.client())).join(",");
+        let text = format!(
+            "# For raftline-proxy.service.\nRAFTLINE_ADDR={addresses}\nRAFTLINE_CA=/etc/raftline/{PROXY_CA}\n"
+        );
+        files.add(PROXY_FILE, text);
+        files.add(&format!("{PROXY_DIRECTORY}/{PROXY_CA}"), authority.pem().into());
+    }
+    if cluster.choices.open_admin_port {
+        files.add(PROMETHEUS_FILE, prometheus(cluster));
+    }
+}
+
+/// The proxy serves no shards.
+pub(super) fn has_proxy(cluster: &Cluster) -> bool {
+    cluster.nodes().iter().all(|node| node.slots.is_none())
+}
+
+/// The alerts compare the nodes of a job, so each shard has its own.
+fn prometheus(cluster: &Cluster) -> String {
+    let mut text = String::from("rule_files: [/usr/share/raftline/alerts.yml]\nscrape_configs:\n");
+    for nodes in cluster.nodes().chunk_by(|one, next| one.slots == next.slots) {
+        let slots = nodes.first().and_then(|node| node.slots);
+        let job = slots.map_or(cluster.name.clone(), |slots| format!("{}-{slots}", cluster.name));
+        let targets = Vec::from_iter(nodes.iter().map(|node| node.host.admin()));
+        text += &format!(
+            "  - job_name: raftline-{job}\n    scrape_interval: 15s\n    static_configs:\n      - targets: {targets:?}\n"
+        );
+    }
+    text
+}
