@@ -26,6 +26,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} reports a problem. Run raftline status, and see docs/reference/problems.md."
+      - alert: RaftlineSettingsDiffer
+        expr: max by (job) (raftline_differing_settings) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} have different settings. Run raftline status."
       - alert: RaftlineFrequentElections
         expr: max by (job) (changes(raftline_term[15m])) > 5
         labels: {severity: warning}

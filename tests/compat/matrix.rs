@@ -38,7 +38,7 @@ const LOADING: &str = "is loading";
 /// A new connection without a library name gets `CLUSTERDOWN` before the node closes it. A write in flight is unknown.
 const NO_LEADER: [&str; 3] = ["CLUSTERDOWN", "ClusterDown", "UNKNOWNRESULT"];
 /// It asks no other sentinel after one has named no master. A close would move it on, but for good, so it would not
-/// survive a lost quorum. Its recipe in the manual handles both.
+/// survive a lost quorum. The manual sends it to the proxy.
 const STAYS_WITH_ISOLATED_SENTINEL: &str = "predis/sentinel";
 
 /// Each library, its program, and the mode in which it finds another node. All run in the mode `single` too, with

@@ -16,7 +16,7 @@ fn assert_shows(page: &str, is_chosen: fn(&str) -> bool, directory: &str) {
 fn the_guide_to_queues_has_the_measured_recipes() {
     assert_shows(
         "docs/guides/queues.md",
-        |kind| !["console", "transcript"].contains(&kind),
+        |kind| !["console", "transcript", "sh"].contains(&kind),
         "benches/compare/faults/scripts/recipes",
     );
 }

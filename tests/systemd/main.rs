@@ -12,6 +12,7 @@
 mod cgroup;
 mod machine;
 mod package;
+mod queue_and_cache;
 mod unit;
 
 use std::fs;

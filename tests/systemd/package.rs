@@ -16,13 +16,10 @@ use crate::{SOON, source};
 #[test]
 #[ignore = "slow"]
 fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
-    let tools = ["cargo-deb", "dpkg-shlibdeps", "ip", "curl"];
-    if !can_run() || !tools.into_iter().all(require_tool) {
+    let [_, install] = manual("install", "Install the Debian package");
+    let Some(machines) = three_machines(&install) else {
         return;
-    }
-    let machines = [(); 3].map(|()| Machine::boot());
-    connect(&machines);
-    install(&machines);
+    };
 
     let [init, start, check] = manual("install", "Create a cluster");
     machines[0].sh(&init);
@@ -54,8 +51,19 @@ fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
         .arg(last.path("var/lib/raftline")));
 }
 
+/// Connected machines on which `script` has installed the package. `None` if the test is skipped.
+pub fn three_machines(script: &str) -> Option<[Machine; 3]> {
+    let tools = ["cargo-deb", "dpkg-shlibdeps", "ip", "curl"];
+    (can_run() && tools.into_iter().all(require_tool)).then(|| {
+        let machines = [(); 3].map(|()| Machine::boot());
+        connect(&machines);
+        install(&machines, script);
+        machines
+    })
+}
+
 /// The first shell blocks under a heading of an operations page.
-fn manual<const N: usize>(page: &str, heading: &str) -> [String; N] {
+pub fn manual<const N: usize>(page: &str, heading: &str) -> [String; N] {
     let text = fs::read_to_string(source(&format!("docs/operations/{page}.md"))).unwrap();
     let (_, rest) = text.split_once(&format!("# {heading}\n")).expect(heading);
     let mut blocks = rest.split("\n##").next().unwrap().split("```sh\n").skip(1);
@@ -72,7 +80,7 @@ fn run(command: &mut Command) -> Vec<u8> {
     output.stdout
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     run(Command::new("cp").arg("-rT").args([from, to]));
 }
 
@@ -92,7 +100,7 @@ fn connect(machines: &[Machine]) {
     }
 }
 
-fn install(machines: &[Machine]) {
+fn install(machines: &[Machine], script: &str) {
     let built = tempfile::tempdir().unwrap();
     let mut build = Command::new(source("packaging/build-deb"));
     build
@@ -101,12 +109,11 @@ fn install(machines: &[Machine]) {
     run(build.args(["--fast", "--compress-type", "gzip", "--compress-system"]));
     // The containers have the host's /usr, and thus its packages.
     let status = run(Command::new("dpkg-query").args(["--status", "libc6", "libgcc-s1", "systemd"]));
-    let [_, install] = manual("install", "Install the Debian package");
     for machine in machines {
         copy(&built.path().join("debian"), &machine.path("root"));
         machine.sh("mkdir -p /var/lib/dpkg/{info,updates}");
         fs::write(machine.path("var/lib/dpkg/status"), &status).unwrap();
-        machine.sh(&install);
+        machine.sh(script);
         machine.sh("test ! -e /var/lib/raftline; raftline check-config /etc/raftline/raftline.toml");
     }
     machines[0].sh("zgrep -q renew /usr/share/man/man1/raftline-init.1.gz
@@ -114,7 +121,7 @@ fn install(machines: &[Machine]) {
 }
 
 /// Copies each node's directory from the first machine to its own, and runs `script` in the copy.
-fn deploy(machines: &[Machine], directory: &str, script: &str) {
+pub fn deploy(machines: &[Machine], directory: &str, script: &str) {
     for (id, machine) in (1..).zip(machines) {
         copy(
             &machines[0].path(&format!("root/{directory}/node-{id}")),

@@ -64,7 +64,9 @@ impl Options {
                 .iter()
                 .map(move |&settings| (library, settings))
         };
-        selected(&self.libraries).iter().flat_map(with)
+        // The guide sends Laravel to the proxy.
+        let all = selected(&self.libraries).iter().flat_map(with);
+        all.filter(|kind| *kind != (Library::Laravel, Settings::Recipe))
     }
 }
 

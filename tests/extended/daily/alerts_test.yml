@@ -55,6 +55,17 @@ tests:
             exp_annotations: {summary: "a reports a problem. Run raftline status, and see docs/reference/problems.md."}
   - interval: 1m
     input_series:
+      - series: 'raftline_differing_settings{job="raftline",instance="a"}'
+        values: 0x9 1x70
+    alert_rule_test:
+      - {eval_time: 60m, alertname: RaftlineSettingsDiffer, exp_alerts: []}
+      - eval_time: 75m
+        alertname: RaftlineSettingsDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline}
+            exp_annotations: {summary: "The nodes of raftline have different settings. Run raftline status."}
+  - interval: 1m
+    input_series:
       - series: 'raftline_term{job="raftline",instance="a"}'
         values: 1x4 2x4 3+1x20
     alert_rule_test:

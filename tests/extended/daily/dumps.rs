@@ -104,7 +104,7 @@ fn a_dump_has_the_acknowledged_writes_and_no_part_of_a_transaction() {
         let [first, last] =
             [b"a", b"z"].map(|key| show(&call(&mut connect(redis.address()), &[b"INCRBY", key, b"0"])));
         assert_eq!(first, last);
-        assert!(first.trim_start_matches(':').parse::<i64>().unwrap() >= acknowledged);
+        assert!(first.parse::<i64>().unwrap() >= acknowledged);
     };
     meanwhile(2, |_| drop(increment()), || (0..3).for_each(|_| check()));
 }

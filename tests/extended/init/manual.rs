@@ -46,7 +46,7 @@ impl Deployment {
     }
 
     /// Three running nodes, initialized with the first `raftline init` of a page.
-    fn initialized_as_in(page: &str) -> Deployment {
+    pub(super) fn initialized_as_in(page: &str) -> Deployment {
         let mut it = Deployment::new();
         let init = example(page, "raftline init");
         it.sh(0, &init.replace("10.0.0.", "$N"));

@@ -11,9 +11,10 @@ use support::workload::put_eventually;
 use super::{assert_all_fit, info_number, start_with_defaults};
 use crate::daily::dumps::{dump, load};
 
-/// 4 kB that do not compress.
-fn value(random: &mut fastrand::Rng) -> String {
-    String::from_iter((0..4000).map(|_| random.alphanumeric()))
+/// Sets 50 keys to values that do not compress.
+fn batch(number: usize, len: usize, noise: &str) -> String {
+    let pairs = (0..50).map(|n| format!(" {number}:{n} {}", &noise[n * len..][..len]));
+    format!("MSET{}", String::from_iter(pairs))
 }
 
 /// A reader that has got the first bytes of its dump.
@@ -37,9 +38,10 @@ fn a_full_node_gives_a_dump_and_survives_readers_that_stall_or_vanish() {
     let cluster = start_with_defaults(256 << 20);
     let (leader, mut random) = (cluster.leader(), fastrand::Rng::with_seed(1));
     let (mut client, term) = (cluster.client(leader), cluster.answering(leader).term);
-    let mut set = |n| client.call(&format!("SET {n} {}", value(&mut random))).unwrap();
-    let keys = (0..).take_while(|n| set(*n).code() != Some("OOM")).count();
-    assert!(keys > 20_000, "{keys}");
+    let noise = String::from_iter((0..200_000).map(|_| random.alphanumeric()));
+    let is_stored = |n: &usize| client.call(&batch(*n, 4000, &noise)).unwrap().code() != Some("OOM");
+    let batches = (0..).take_while(is_stored).count();
+    assert!(batches > 400, "{batches}");
 
     dump(
         Product::Redis7,
@@ -54,16 +56,15 @@ fn a_full_node_gives_a_dump_and_survives_readers_that_stall_or_vanish() {
     };
     assert_eq!(
         show(&call(&mut connect(redis.address()), &[b"DBSIZE"])),
-        format!(":{count}")
+        count.to_string()
     );
 
     drop(stalled_reader(&cluster, leader));
     let readers = [leader, cluster.follower()].map(|id| stalled_reader(&cluster, id));
     // The readers would keep a second copy of all data alive.
-    for n in 0..keys {
-        client.call(&format!("DEL {n}")).unwrap();
-        put_eventually(&mut client, &format!("SET {n} {}", &value(&mut random)[..3000]));
-    }
+    put_eventually(&mut client, "FLUSHALL");
+    (0..batches).for_each(|n| put_eventually(&mut client, &batch(n, 3000, &noise)));
+    cluster.told(leader, &["disconnecting the oldest slow reader"]);
     assert!(info_number(&mut client, "mem_replies") < 16 << 20);
     assert_eq!(cluster.answering(leader).term, term);
     assert_all_fit(&cluster);

@@ -13,15 +13,12 @@ use Illuminate\Queue\Capsule\Manager;
 use Illuminate\Queue\Worker;
 use Illuminate\Queue\WorkerOptions;
 use Illuminate\Redis\RedisManager;
-use Illuminate\Support\Facades\Facade;
 
 foreach (['Container', 'Events', 'Queue', 'Redis'] as $component) {
     require_once "Illuminate/$component/autoload.php";
 }
 
-require_once __DIR__ . '/recipes/laravel_connection.php';
-
-[, $role, $settings] = $argv;
+[, $role] = $argv;
 $log = static fn (Throwable $error) => fwrite(STDERR, $error->getMessage() . "\n");
 $app = new Container();
 $queues = new Manager($app);
@@ -35,9 +32,8 @@ $app->instance('Job', new class {
         $job->delete();
     }
 });
-Facade::setFacadeApplication($app);
 
-$config = $settings === 'recipe' ? require __DIR__ . '/recipes/laravel.php' : [
+$config = [
     'database.redis' => [
         'client' => 'predis',
         'default' => getenv('PROXY_URL') ? ['url' => getenv('PROXY_URL')] : [
@@ -76,7 +72,7 @@ if ($role === 'worker') {
             throw $e;
         }
     };
-    $options = $settings === 'recipe' ? new WorkerOptions(sleep: 0, maxTries: 5) : new WorkerOptions();
+    $options = new WorkerOptions();
     exit((new Worker($app['queue'], $app['events'], $handler, fn () => false))->daemon('default', 'default', $options));
 }
 

@@ -1,6 +1,7 @@
 # celeryconfig.py
 import os
 import socket
+import ssl
 
 import redis
 from kombu.transport import redis as transport
@@ -18,11 +19,15 @@ class QoS(transport.QoS):
 
 transport.Channel.QoS = QoS
 
-broker_url = ";".join(f"sentinel://{address}" for address in os.environ["RAFTLINE_ADDR"].split(","))
+user, password, ca = (os.environ.get(f"RAFTLINE_{name}", "") for name in ("USER", "PASSWORD", "CA"))
+tls = {"ssl_ca_certs": ca, "ssl_cert_reqs": ssl.CERT_REQUIRED} if ca else {}
+security = {"username": user, "password": password, "ssl": bool(ca), **tls}
+broker_url = ";".join(f"sentinel://{user}:{password}@{node}" for node in os.environ["RAFTLINE_ADDR"].split(","))
+broker_use_ssl = tls
 broker_transport_options = {
     "master_name": "raftline",
     # A worker that reconnects asks the first sentinel about twelve times, even if that is the failed node.
-    "sentinel_kwargs": {"socket_connect_timeout": 0.2, "socket_timeout": 0.5},
+    "sentinel_kwargs": {**security, "socket_connect_timeout": 0.2, "socket_timeout": 0.5},
     "socket_connect_timeout": 1,
     "socket_timeout": 5,
     # The worker has several connections. These options let all of them notice a dead host at once.

@@ -1,22 +1,29 @@
 # rq_settings.py
 import os
 import socket
+from typing import Any
 
 import redis
 import rq
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
+user, password, ca = (os.environ.get(f"RAFTLINE_{name}") for name in ("USER", "PASSWORD", "CA"))
+security: dict[str, Any] = {"username": user, "password": password, **({"ssl_ca_certs": ca} if ca else {})}
+Base: Any = redis.SentinelManagedSSLConnection if ca else redis.SentinelManagedConnection
 
-class Connection(redis.SentinelManagedConnection):
+
+class Connection(Base):
     def send_packed_command(self, command: bytes, check_health: bool = True) -> None:
         self.connect()  # asks the sentinels; by itself, a retry returns to the failed node
         super().send_packed_command(command, check_health)
 
 
 nodes = [address.rsplit(":", 1) for address in os.environ["RAFTLINE_ADDR"].split(",")]
-connection = redis.Sentinel(nodes, sentinel_kwargs={"socket_connect_timeout": 1, "socket_timeout": 1}).master_for(
+sentinel_options = {**security, "ssl": bool(ca), "socket_connect_timeout": 1, "socket_timeout": 1}
+connection = redis.Sentinel(nodes, sentinel_kwargs=sentinel_options).master_for(
     "raftline",
+    **security,
     connection_class=Connection,
     retry=Retry(ConstantBackoff(0.5), 60),  # a worker quits after most errors
     socket_connect_timeout=1,
