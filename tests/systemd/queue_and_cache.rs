@@ -83,7 +83,7 @@ fn start_servers(machines: &[Machine]) -> String {
     for machine in machines {
         // A small server fills sooner.
         machine.sh(r"cd /etc/systemd/system; mkdir raftline.service.d
-            printf '[Service]\nEnvironment=RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY=160MiB\n' > raftline.service.d/small.conf
+            printf '[Service]\nEnvironment=RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY=160MiB\n' > raftline.service.d/s.conf
             systemctl daemon-reload");
     }
     let [init] = manual(PAGE, "2. Generate the configuration");

@@ -420,7 +420,7 @@ fn only_the_sequencer_stores_proposals() {
 fn only_an_open_log_proposes() {
     let interrupting = [
         "cluster/clocks.rs",
-        "cluster/delivery.rs",
+        "cluster/configured.rs",
         "cluster/level.rs",
         "cluster/read_leases.rs",
         "cluster/slots.rs",

@@ -38,7 +38,8 @@ fn prometheus(cluster: &Cluster) -> String {
         let job = slots.map_or(cluster.name.clone(), |slots| format!("{}-{slots}", cluster.name));
         let targets = Vec::from_iter(nodes.iter().map(|node| node.host.admin()));
         text += &format!(
-            "  - job_name: raftline-{job}\n    scrape_interval: 15s\n    static_configs:\n      - targets: {targets:?}\n"
+            "  - job_name: raftline-{job}\n    scrape_interval: 15s\n    static_configs:\n      \
+             - targets: {targets:?}\n"
         );
     }
     text

@@ -36,6 +36,21 @@ impl View {
         self.chunks_of(CHUNK_BYTES)
     }
 
+    /// The settings that precede the records, unless they have their defaults.
+    fn setting_items(&self) -> impl Iterator<Item = Item<'_>> + Send {
+        let added = self.added_databases();
+        let items = [
+            self.stream_node_entries().map(Item::StreamNodeEntries),
+            self.import().map(Item::Import),
+            self.cache().map(Item::Cache),
+            self.configured_cache().map(Item::ConfiguredCache),
+            self.eviction().map(Item::Eviction),
+            self.read_lease_hold_ms().map(Item::ReadLease),
+            (added > 0).then_some(Item::DatabaseCount(added)),
+        ];
+        items.into_iter().flatten()
+    }
+
     /// Like [`View::chunks`], with a target size from 3 bytes to 128 KiB.
     pub fn chunks_of(&self, bytes: usize) -> impl Iterator<Item = Bytes> + Send + use<'_> {
         let kind = if self.has_structured_values {
@@ -47,8 +62,6 @@ impl View {
         };
         let leases = self.leases.iter().map(|(id, lease)| Item::Lease(*id, lease));
         let records = self.databases().iter().flat_map(move |db| database(db, kind));
-        let added = self.added_databases();
-        let count = (added > 0).then_some(Item::DatabaseCount(added));
         let sessions = &self.sessions;
         let replies = sessions.iter().flat_map(|(id, session)| {
             let replies = session.replies().iter();
@@ -80,21 +93,7 @@ impl View {
                         .chain(pops),
                 )
                 .chain(self.waiters.encoded().map(Item::Waiter))
-                .chain(self.stream_node_entries().map(Item::StreamNodeEntries))
-                .chain(self.import().map(Item::Import))
-                .chain(
-                    self.cache()
-                        .map(Item::Cache)
-                        .into_iter()
-                        .chain(self.configured_cache().map(Item::ConfiguredCache)),
-                )
-                .chain(self.eviction().map(Item::Eviction))
-                .chain(
-                    self.read_lease_hold_ms()
-                        .map(Item::ReadLease)
-                        .into_iter()
-                        .chain(count),
-                )
+                .chain(self.setting_items())
                 .chain(records)
                 .peekable(),
             kind,
