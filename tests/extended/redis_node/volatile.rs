@@ -154,8 +154,9 @@ fn config_set_turns_the_syncs_on_for_good() {
         for line in lines.split(';').chain(lines.split(';')) {
             assert_eq!(client.call(line).unwrap().code(), None, "{line}");
         }
+        put(&mut client, "CONFIG SET appendfsync no");
         assert!(syncs(&mut client), "{lines}");
-        let advice = format!("{:?}", client.call("CONFIG SET appendfsync no"));
+        let advice = format!("{:?}", client.call("CONFIG SET storage.fsync false"));
         assert!(advice.contains("set RAFTLINE_STORAGE__FSYNC"), "{advice}");
 
         let mut client = server.start();
