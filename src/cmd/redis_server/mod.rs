@@ -66,14 +66,10 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     notes.extend(space::fit(&mut settings, &flags));
     let _pid_file = process::settle(name, &flags);
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
-    if !prepare::is_single(&settings) {
-        // A single node sets it together with its other flags.
-        settings.extensions.cache_databases = settings.extensions.cache_databases.or(flags.cache);
-    }
     if !prepare::is_single(&settings) && !applied::is_applied(&flags, &settings.config.node.data_dir) {
         notes.push(
-            "no effect in a cluster: maxmemory, maxmemory-policy, databases, notify-keyspace-events and \
-             stream-node-max-entries; use CONFIG SET"
+            "no effect in a cluster: maxmemory, maxmemory-policy, databases, cache-databases, \
+             notify-keyspace-events and stream-node-max-entries; use CONFIG SET"
                 .into(),
         );
     }

@@ -216,13 +216,12 @@ fn an_absent_directive_keeps_the_exceptions_of_config_set() {
 }
 
 #[test]
-fn a_member_takes_cache_databases_but_no_password_at_runtime() {
-    let mut volume = Volume::new(&[]);
-    volume.start(&raftline()).stop();
+fn a_node_that_gets_a_peer_port_keeps_its_cache_databases_and_takes_no_password() {
+    let mut volume = Volume::new(flags("--cache-databases 1"));
+    volume.start(&raftline()).run("CONFIG SET cache-databases 2");
     volume.join(1);
-    volume.flags = flags("--cache-databases 1");
     let mut node = volume.start(&raftline());
-    node.wait_for_status("evicts from database 1", true);
+    assert_eq!(node.setting("cache-databases"), "2");
     assert_eq!(
         node.client.call("CONFIG SET requirepass pw").unwrap().code(),
         Some("ERR")
