@@ -215,6 +215,20 @@ fn later_bundles_keep_the_modes_and_the_delivery() {
 }
 
 #[test]
+fn the_url_of_the_application_names_no_database_that_evicts() {
+    let it = Deployment::new();
+    for (caches, application, cache) in [("1", "", "/1"), ("0", "/1", ""), ("1,0", "/2", "/1")] {
+        let text = it.sh(
+            0,
+            &format!("raftline init --dir d{caches} --cache-databases {caches} a.example"),
+        );
+        let url = "redis://app:PASSWORD@127.0.0.1:6379";
+        let line = format!("is then {url}{application}, and its cache's is {url}{cache}\n");
+        assert!(text.contains(&line), "{text}");
+    }
+}
+
+#[test]
 fn init_overwrites_nothing_and_keeps_its_files_private() {
     let it = Deployment::new();
     it.sh(0, "raftline init --dir prod db1.example,192.0.2.2 2001:db8::3");

@@ -66,6 +66,11 @@ impl Choices {
         !matches!(self.redis_mode, Some(RedisMode::Sentinel))
     }
 
+    /// The first database that does not evict.
+    pub(super) fn first_lasting(&self) -> Option<u16> {
+        (0..DATABASES_MAX).find(|db| !self.cache_databases.contains(db))
+    }
+
     pub(super) fn first_cache(&self) -> Option<u16> {
         self.cache_databases.first().copied()
     }

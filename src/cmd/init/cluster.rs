@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, de};
 use super::authority::{Authority, CERTIFICATE_FILE};
 use super::bundle;
 use super::choices::Choices;
-use super::companions::PROXY_FILE;
+use super::companions::{self, PROXY_FILE};
 use super::files::Files;
 use super::host::{ExtraName, Host};
 use crate::base::slot::SlotRange;
@@ -358,6 +358,7 @@ impl Cluster {
                 files.rewrite(name, text);
             }
         }
+        companions::replace_target(files, &old.host, host)?;
         Ok((old, new))
     }
 

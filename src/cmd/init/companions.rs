@@ -3,6 +3,7 @@
 use super::authority::Authority;
 use super::cluster::Cluster;
 use super::files::Files;
+use super::host::Host;
 
 pub(super) const PROXY_DIRECTORY: &str = "proxy";
 pub(super) const PROXY_FILE: &str = "proxy/proxy.env";
@@ -43,4 +44,13 @@ fn prometheus(cluster: &Cluster) -> String {
         );
     }
     text
+}
+
+/// Keeps the rest of the file, which the operator may have edited.
+pub(super) fn replace_target(files: &mut Files, old: &Host, new: &Host) -> anyhow::Result<()> {
+    if files.path(PROMETHEUS_FILE).exists() {
+        let [old, new] = [old, new].map(|host| format!("{:?}", host.admin()));
+        files.rewrite(PROMETHEUS_FILE, files.read(PROMETHEUS_FILE)?.replace(&old, &new));
+    }
+    Ok(())
 }

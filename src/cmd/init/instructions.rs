@@ -4,7 +4,7 @@ use std::slice;
 
 use super::authority::CERTIFICATE_FILE;
 use super::cluster::{ADMIN_FILE, Cluster, Node, member_list};
-use super::companions::{PROMETHEUS_FILE, PROXY_DIRECTORY, has_proxy};
+use super::companions::{PROMETHEUS_FILE, PROXY_DIRECTORY, PROXY_FILE, has_proxy};
 use super::files::Files;
 use crate::base::slot::SlotRange;
 
@@ -37,17 +37,22 @@ fn further_steps(files: &Files, cluster: &Cluster) -> String {
          raftline cli{scope} ACL SETUSER app on \">$password\" '~*' '&*' +@all -@admin\n\n",
     );
     if has_proxy(cluster) {
-        let url = "redis://app:PASSWORD@127.0.0.1:6379";
+        let url = |db: Option<u16>| match db {
+            None | Some(0) => "redis://app:PASSWORD@127.0.0.1:6379".to_owned(),
+            Some(db) => format!("redis://app:PASSWORD@127.0.0.1:6379/{db}"),
+        };
         let cache = cluster.choices.first_cache();
         text += &format!(
             "Copy {} to each host of the application. Run there as root, in the copy:\n  \
              install -m 644 ./* /etc/raftline/\n  systemctl enable --now raftline-proxy\n\
-             The application's URL is then {url}{}\n\n",
+             The application's URL is then {}{}\n\n",
             files.quoted(PROXY_DIRECTORY),
-            cache.map_or(String::new(), |db| format!(", and its cache's is {url}/{db}"))
+            url(cluster.choices.first_lasting()),
+            cache.map_or(String::new(), |_| format!(", and its cache's is {}", url(cache)))
         );
     }
-    text += "For daily backups, run on a node as root:\n  systemctl enable --now raftline-backup.timer\n\n";
+    text +=
+        "For daily backups, run on each node as root:\n  systemctl enable --now raftline-backup.timer\n\n";
     if cluster.choices.open_admin_port {
         text += &format!(
             "For alerts, give Prometheus {}.\n\n",
@@ -120,9 +125,14 @@ pub(super) fn replaced(
         lists += "If this shard still waits for raftline split, skip the RAFT commands. Instead, restart its nodes \
                   with the new list of members.\n";
     }
+    let copies: String = [(PROXY_FILE, "raftline-proxy"), (PROMETHEUS_FILE, "prometheus")]
+        .into_iter()
+        .filter(|(name, _)| files.path(name).exists())
+        .map(|(name, unit)| format!("Install {} again, and restart {unit}.\n", files.quoted(name)))
+        .collect();
     format!(
         "{}\nThen, on this machine:\n  . {}{commands}\n\n{lists}\n\
-         {ADMIN_FILE} has the new address. Give it to your clients in place of {}.\n\
+         {ADMIN_FILE} has the new address. Give it to your clients in place of {}.\n{copies}\
          Stop node {} if it runs, and delete {}. Its certificates stay valid until they expire, so wipe its disk.{}",
         start(files, slice::from_ref(new)),
         files.quoted(ADMIN_FILE),

@@ -175,3 +175,21 @@ fn an_edited_list_of_addresses_is_updated_or_rejected() {
     );
     it.sh(0, "[ ! -e prod/node-4 ]");
 }
+
+#[test]
+fn the_proxy_and_prometheus_get_the_address_of_a_replacement() {
+    let it = Deployment::new();
+    it.sh(
+        0,
+        "raftline init --dir prod --open-admin-port a.example b.example c.example",
+    );
+    let instructions = it.sh(0, "raftline init --dir prod --replace 3 d.example");
+    for name in ["prod/proxy/proxy.env", "prod/prometheus.yml"] {
+        let text = it.sh(0, &format!("cat {name}"));
+        assert!(
+            text.contains("d.example:") && !text.contains("c.example"),
+            "{text}"
+        );
+        assert!(instructions.contains(name), "{instructions}");
+    }
+}
