@@ -1,7 +1,8 @@
 //! `--rdb` in Redis's own `redis-cli`. Release 0.1.6 rejects it.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
@@ -145,6 +146,22 @@ fn a_dump_needs_the_rights_of_a_backup() {
             .starts_with(b"REDIS")
     );
     cluster.told(1, &["administrative command", "SYNC"]);
+}
+
+#[test]
+fn no_request_runs_after_a_dump() {
+    let cluster = start(1);
+    let mut stream = TcpStream::connect(cluster.client_address(1)).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream
+        .write_all(b"REPLCONF capa eof rdb-only 1\r\nSYNC\r\nPING\r\nSET k v\r\n")
+        .unwrap();
+    let mut output = Vec::new();
+    stream.read_to_end(&mut output).unwrap();
+    let text = String::from_utf8_lossy(&output);
+    let mark = &text.split_once("$EOF:").unwrap().1[..40];
+    assert!(text.ends_with(mark), "{text}");
+    assert_eq!(cluster.call(1, "EXISTS k"), Reply::Integer(0));
 }
 
 #[test]

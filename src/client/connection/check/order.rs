@@ -3,7 +3,7 @@
 use super::greeting;
 use crate::base::limits::LARGE_BYTES;
 use crate::client::commands::tracking::TrackingAction;
-use crate::client::commands::{Action, ConnectionAction, TransactionAction};
+use crate::client::commands::{Action, BackupKind, ConnectionAction, TransactionAction, ViewRead};
 use crate::client::connection::state::{Context, Request, local, select};
 
 /// Whether the request must neither overlap with earlier nor with later ones, whose meaning it can change. A large
@@ -12,6 +12,7 @@ use crate::client::connection::state::{Context, Request, local, select};
 pub(super) fn needs_exclusion(cx: &Context<'_>, request: &Request) -> bool {
     match &request.action {
         Ok(Action::Block(_)) => true,
+        Ok(Action::View(read)) if matches!(**read, ViewRead::Backup(BackupKind::Dump)) => true,
         // The node can close instead of rejecting it only if no later request has run.
         Ok(Action::Write(_) | Action::Retryable(..) | Action::Transaction(TransactionAction::Exec(_)))
             if cx.follows_sentinels() && !cx.service.node.availability().leads() =>

@@ -30,7 +30,7 @@ pub(super) fn screen(cx: &Context<'_>, action: &mut Result<Action, Error>, argv:
         && let Some(options) = announced(argv)
     {
         *action = Ok(Action::Connection(ConnectionAction::DumpOptions(options)));
-    } else if argv.is(0, "SYNC") || argv.is(0, "PSYNC") {
+    } else if argv.is(0, "PSYNC") || is("SYNC") && keeps_name("REPLCONF") {
         cx.service.replicas.on_rejected();
     }
 }
