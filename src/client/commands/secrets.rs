@@ -17,7 +17,8 @@ pub(crate) fn has_secret(mut argv: &[Bytes]) -> bool {
             "acl" => return mentions(&["setuser", "dryrun"]),
             // The chunks of a backup hold password hashes.
             "raft" => return mentions(&["chunk"]),
-            "config" | "sentinel" | "migrate" => return mentions(&["pass", "auth"]),
+            "config" => return mentions(&["pass", "auth", "masteruser", "primaryuser", "hashseed"]),
+            "sentinel" | "migrate" => return mentions(&["pass", "auth"]),
             name => return name.starts_with("auth"),
         };
         argv = arguments.get(wrapped_at..).unwrap_or_default();
@@ -49,6 +50,8 @@ mod tests {
             "ACL DRYRUN a AUTH pw",
             "CONFIG SET timeout 1 requirepass pw",
             "config set masterauth pw",
+            "config set masteruser ops",
+            "config set hash-seed pw",
             "SENTINEL SET m auth-pass pw",
             "MIGRATE h 1 k 0 10 AUTH2 u pw",
             "ONCE t SEQ 1 2 AUTH pw",

@@ -386,7 +386,11 @@ fn parse_directive<'a>(
                 .map(|()| Change::Password(text))
         }
         _ if setter(redis_name(name)).is_some() => return None,
-        _ => return Some(directives::treatment(name, text)?.map(|_| Change::Inert(name, text))),
+        _ => {
+            let checked =
+                directives::treatment(name, text)?.and_then(|_| directives::check_inert(name, text));
+            return Some(checked.map(|()| Change::Inert(name, text)));
+        }
     };
     Some(parsed.map_err(String::from))
 }

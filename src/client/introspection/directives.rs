@@ -100,6 +100,19 @@ pub(super) fn shown(name: &str, text: &str) -> Option<(&'static str, String)> {
     (text.len() <= VALUE_MAX_BYTES).then_some((name, text))
 }
 
+/// Rejects a word where the default is a number. Units vary, and include `%`.
+pub(super) fn check_inert(name: &str, text: &str) -> Result<(), String> {
+    let is_number = |text: &str| {
+        text.trim_start_matches('-')
+            .starts_with(|c: char| c.is_ascii_digit())
+    };
+    let needs_number = defaults().any(|(known, default)| known == name && default.parse::<i64>().is_ok());
+    match needs_number && !is_number(text) {
+        true => Err(config::NOT_AN_INTEGER.into()),
+        false => Ok(()),
+    }
+}
+
 /// Redis's name for a directive.
 pub(crate) fn redis_name(name: &str) -> &str {
     let found = ALIASES.iter().find(|(alias, _)| *alias == name);

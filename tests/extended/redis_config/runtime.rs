@@ -63,6 +63,8 @@ fn a_directive_without_effect_can_be_set() {
                     "2097152",
                 ),
                 ("CONFIG SET appendfsync everysec min-replicas-to-write 0", "OK"),
+                ("CONFIG SET hz abc", "ERR CONFIG SET failed"),
+                ("CONFIG SET maxmemory-clients 10% list-max-listpack-size -3", "OK"),
                 ("CONFIG SET hzz 1", "ERR Unknown option"),
                 ("CONFIG SET cluster-enabled yes", "ERR"),
                 ("CONFIG SET replicaof 'localhost 1'", "ERR"),
