@@ -2,10 +2,8 @@
 
 use std::env;
 
+use super::seeds::few_or_all;
 use crate::simulator::world::scenario;
-
-/// A script must not depend on the random delays of packets and disks.
-const SEEDS: u64 = 3;
 
 #[test]
 fn every_scenario_has_its_recorded_replies() {
@@ -16,8 +14,12 @@ fn every_scenario_has_its_recorded_replies() {
     let mut scripts = scenario::scripts();
     scripts.retain(|name, _| name.contains(&wanted));
     assert!(!scripts.is_empty(), "no scenario is named {wanted}");
+    // A script must not depend on the random delays of packets and disks.
+    let seeds = few_or_all(&[0], 0..3);
     let failure = |(name, script): (&String, &String)| {
-        let problem = (0..SEEDS).find_map(|seed| scenario::run(script, seed, trace).err())?;
+        let problem = seeds
+            .iter()
+            .find_map(|seed| scenario::run(script, *seed, trace).err())?;
         Some(format!("{name}, {problem}"))
     };
     let failures = Vec::from_iter(scripts.iter().filter_map(failure));

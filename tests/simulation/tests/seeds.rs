@@ -1,4 +1,4 @@
-//! Runs a fixed set of seeds through the simulator: 20 by default, and 190 with `RAFTLINE_ALL_SEEDS=1`.
+//! Runs a fixed set of seeds through the simulator: 18 by default, and 190 with `RAFTLINE_ALL_SEEDS=1`.
 //!
 //! `SEED=… NODES=…` replays one run, `TRACE=1` prints its events, and `SEEDS=n` runs the first n seeds.
 
@@ -25,7 +25,7 @@ fn run(seed: u64, nodes: u64) -> Report {
 }
 
 /// Without optimization, a seed takes ten times as long. The `few` are therefore some with light workloads.
-fn few_or_all(few: &[u64], all: Range<u64>) -> Vec<u64> {
+pub(super) fn few_or_all(few: &[u64], all: Range<u64>) -> Vec<u64> {
     match number("RAFTLINE_ALL_SEEDS") {
         Some(1..) => all.collect(),
         _ => few.into(),
@@ -125,8 +125,8 @@ fn run_seeds(nodes: u64, seeds: impl IntoIterator<Item = u64>) {
 
 #[test]
 fn worlds_of_three_nodes() {
-    // The even seeds have all three phases.
-    let few = [10, 22, 3, 7, 15, 19, 27, 29, 31, 35, 45, 47, 51, 59, 61, 63, 69];
+    // An even seed has all three phases, and takes as long as ten of the others.
+    let few = [10, 3, 7, 15, 19, 27, 31, 35, 45, 47, 51, 59, 61, 63, 69];
     run_seeds(3, few_or_all(&few, 0..150));
 }
 
@@ -189,19 +189,16 @@ fn a_seed_reproduces_the_same_run() {
 
 #[test]
 fn a_redirected_request_has_no_effect() {
-    let reports = (0..20).map(|seed| crate::simulator::world::run_shard(seed, false).unwrap());
+    let seeds = few_or_all(&[0, 1, 2, 3, 4], 0..20).into_iter();
+    let reports = seeds.map(|seed| world::run_shard(seed, false).unwrap());
     let (done, moved) = reports.fold((0, 0), |sum, report| (sum.0 + report.done, sum.1 + report.failed));
     assert!(done > 100 && moved > 100, "{done} served, {moved} redirected");
 }
 
 #[test]
 fn clients_of_a_proxy_notice_no_failover() {
-    let seeds = if std::env::var_os("RAFTLINE_ALL_SEEDS").is_some() {
-        60
-    } else {
-        2
-    };
-    let reports = (0..seeds).map(|seed| crate::simulator::world::run_proxied(seed, false).unwrap());
+    let seeds = few_or_all(&[0, 1], 0..60).into_iter();
+    let reports = seeds.map(|seed| world::run_proxied(seed, false).unwrap());
     let (done, resumed) = reports.fold((0, 0), |sum, report| {
         (sum.0 + report.done, sum.1 + report.resumptions)
     });
