@@ -30,6 +30,10 @@ while (true) {
         [$host, $port] = $mode === 'sentinel' ? $discover() : $nodes[0];
         $client = new Redis();
         $client->connect($host, (int) $port);
+        if ($mode === 'sentinel') {
+            // Before version 6, it can reconnect after it has sent a request, and then waits a minute for the reply.
+            $client->setOption(Redis::OPT_MAX_RETRIES, 0);
+        }
         while (true) {
             $round = match ($activity) {
                 'request' => $client->incrBy('round', 0),
