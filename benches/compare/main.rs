@@ -6,6 +6,7 @@
 //! compare strings --only 16KiB --rounds 7    # some of the loads
 //! compare apps --only BullMQ                 # needs RAFTLINE_COMPAT: see tests/compat/install.sh
 //! compare apps --delay 1                     # 1 ms between the nodes and for each sync; needs strace
+//! compare apps --sync-delay 2                # 2 ms for each sync, as on a network disk; needs strace
 //! compare faults                             # job libraries through faults; needs root; not among all suites
 //! compare memory                             # small containers and full caches; not among all suites
 //! compare proxy                              # the proxy against HAProxy; not among all suites
@@ -80,6 +81,9 @@ struct Arguments {
     /// In the apps suite, add this time to each round trip between nodes, and to each sync
     #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "rtt")]
     delay: u64,
+    /// In the apps suite, add this time to each sync [default: that of --delay]
+    #[arg(long, value_name = "MS", conflicts_with = "rtt")]
+    sync_delay: Option<u64>,
     /// Compare the apps, strings, commands and memory suites with this raftline binary instead of the other servers
     #[arg(long, value_name = "FILE", conflicts_with_all = ["rtt", "plot"])]
     baseline: Option<PathBuf>,

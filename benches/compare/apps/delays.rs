@@ -17,20 +17,22 @@ use crate::{Arguments, raftline, redis};
 const SYNCS: &str = "pwrite64,fdatasync,fsync";
 
 pub struct Delays {
-    delay: Duration,
+    round_trip: Duration,
+    sync: Duration,
     wrappers: TempDir,
 }
 
 impl Delays {
     pub fn new(arguments: &Arguments) -> Delays {
         Delays {
-            delay: Duration::from_millis(arguments.delay),
+            round_trip: Duration::from_millis(arguments.delay),
+            sync: Duration::from_millis(arguments.sync_delay.unwrap_or(arguments.delay)),
             wrappers: tempfile::tempdir().unwrap(),
         }
     }
 
     pub fn raftline(&self, program: &Path) -> Cluster {
-        raftline::with_round_trip(raftline::builder().program(&self.wrap(program)), self.delay).flushed()
+        raftline::with_round_trip(raftline::builder().program(&self.wrap(program)), self.round_trip).flushed()
     }
 
     pub fn valkey(&self, appendfsync: &str) -> Replicated {
@@ -38,14 +40,14 @@ impl Delays {
     }
 
     fn wrap(&self, program: &Path) -> PathBuf {
-        if self.delay.is_zero() {
+        if self.sync.is_zero() {
             return program.into();
         }
         // strace stops a new thread at every system call until the first traced one, hence set_robust_list.
         let script = format!(
             "#!/bin/sh\nexec strace -D -f -qq -o /dev/null --seccomp-bpf -e trace=set_robust_list,{SYNCS} \
              -e inject={SYNCS}:delay_exit={}us {program:?} \"$@\"\n",
-            self.delay.as_micros()
+            self.sync.as_micros()
         );
         let wrapper = TempDir::new_in(&self.wrappers).unwrap().keep().join("delayed");
         fs::write(&wrapper, script).unwrap();
