@@ -6,6 +6,22 @@
 //! Beyond the paper (`docs/internals/raft.md`): if the leader's kernel closes its connection, the process has
 //! exited. Its followers then campaign after a short random delay instead of a full election timeout. A voter that is
 //! still connected keeps rejecting them.
+//!
+//! Further rules, each with its reason:
+//!
+//! - That random delay is 2–14% of the election timeout. Candidates also retry a split vote after a short one, because
+//!   there is no leader to disturb.
+//! - A rejected pre-vote carries the voter's term, so that a node with an old term catches up.
+//! - A voter with a live leader keeps its term. It makes an exception for that leader itself, so that a restarted one
+//!   can be re-elected at once.
+//! - Election timers allow for the time that a vote takes to sync, and a voter grants no other pre-vote meanwhile.
+//!   Elections therefore finish even if a sync takes longer than the election timeout.
+//! - `TimeoutNow` names the leader's last entry, and the recipient campaigns only if its durable log ends there. An
+//!   early or late message therefore cannot start a hopeless election.
+//! - A voter denies its pre-vote to a non-member that has the same log. The two started with different
+//!   `cluster.members`, and the voter could not forward requests to that leader.
+//! - A node that is in no membership does not vote, and a learner votes only once its incarnation is bound. Either may
+//!   have been wiped after voting.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,10 @@
 //! Rules for followers (Raft 5.3): accepting or rejecting entries, and advancing the commit index.
+//!
+//! The commit index can arrive before its entries. A follower therefore remembers the leader's highest one, and commits
+//! up to it as entries match.
+//!
+//! A rejection reports the conflicting term, that term's first index, and the follower's last index, so backtracking
+//! takes one round trip per term.
 
 use super::holder::Holding;
 use super::journal::Decision;

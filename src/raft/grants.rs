@@ -1,4 +1,4 @@
-//! The leader's side of the followers' read leases (`holder`). `docs/internals/raft.md` has the safety argument.
+//! The leader's side of the followers' read leases (`holder`, which has the safety argument).
 //!
 //! A grant starts a *hold*: for the hold time, the leader commits nothing that the follower has not received. A new
 //! leader does not know the holders, so it commits nothing at all for that long.

@@ -1,11 +1,53 @@
-//! A follower's read lease: a ReadIndex confirmation that stays valid for a short time. `grants` is the leader's side,
-//! and `docs/internals/raft.md` has the safety argument.
+//! A follower's read lease: a ReadIndex confirmation that stays valid for a short time. `grants` is the leader's side.
 //!
 //! While the lease lasts, every committed entry is in this server's log. It begins once the leader has granted it, a
 //! ReadIndex that was sent after the request is confirmed, and the log matches up to the index that the grant names.
 //! It counts from when the request was sent.
 //!
 //! Only reads renew a lease, so an idle server holds none. Nothing is resent: the next request replaces a lost one.
+//!
+//! # Why lease reads are linearizable
+//!
+//! The log records a *hold time* H: 2.5 heartbeat intervals, and at most 250 ms. A lease lasts H less
+//! `raft.max_clock_drift`, so it ends before H has passed on any other clock.
+//!
+//! 1. A follower's lease counts from when it sent its request, including time spent suspended. A restart or a new term
+//!    ends it.
+//! 2. The follower uses it only after a ReadIndex that it sent later is confirmed in the same term.
+//! 3. For H after the request arrives, the leader commits nothing that the follower has not received in memory.
+//! 4. The grant names the leader's last index. The follower uses the lease only once its log matches that far.
+//! 5. The follower serves a read from its applied state only if no later entry of its log can change the reply.
+//! 6. A new leader commits nothing for H after its election.
+//!
+//! **Every committed entry is in a holder's log.** Take an entry that is committed while the lease lasts. If the
+//! granting leader had it at the grant, rule 4 applies; that includes all that earlier leaders committed. If it
+//! appended the entry later, rule 3 applies. A later leader was elected after the lease began, by rule 2, so by rule 6
+//! it has committed nothing yet. The holder's applied state is committed, and by rule 5 it gives the reply of every
+//! state up to the end of its log. One of those is the committed state at the time of the read, so the read is
+//! linearizable.
+//!
+//! The leader's own lease counts from the start of the last heartbeat round that a quorum confirmed. It rests on rule 6
+//! alone, and its reads wait until the commit index is applied.
+//!
+//! Rule 5 lists the entries that are known to reach only certain keys (`src/kv/apply/pending.rs`). Any other entry
+//! conflicts with every read, and a read without fixed keys conflicts with every entry. A conflict falls back to
+//! ReadIndex.
+//!
+//! The argument also holds in these cases:
+//!
+//! - **Transfers, new voters, restarted voters.** Rule 6 binds the winner of any election, so no voter promises
+//!   anything.
+//! - **A holder is removed or reconnects.** The leader keeps the hold apart from the follower's progress, and lets it
+//!   run out.
+//! - **A holder restarts, or has lost entries.** The leader may remember receipts of the old process, but none beyond
+//!   the index of a new grant. A recovering node uses no lease.
+//! - **Snapshots.** A snapshot has H, and replaces only committed entries of a holder's log.
+//! - **Different configurations.** A leader grants only with the H that is committed, so every later leader has it,
+//!   applied or not. It logs another H only after a commit in its term, when the earlier leases have ended.
+//! - **Mixed releases.** H needs feature level 7, which no member of an earlier release allows.
+//! - **Splits.** The fence is an entry that conflicts with every read, and the new shards serve only after its commit.
+//! - **Writes.** A write that changes nothing is confirmed by a quorum, never by a lease. A wrong clock can only let a
+//!   commit pass a holder.
 
 use super::message::{LeaseEnvelope, LeaseMessage};
 use super::node::{Raft, Role};

@@ -1,4 +1,10 @@
 //! Rules for leaders (Raft 5.3, 5.4): replication, commitment, check-quorum and leadership transfer.
+//!
+//! A leader steps down if no majority responds within an election timeout (Diss. 6.2), because clients must not wait on
+//! a leader that can send but not receive.
+//!
+//! While a request is in flight, the next waits for its response, for 64 KiB of entries, or for 2 ms. Larger batches
+//! cost less, and the follower syncs one batch at a time anyway.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -13,6 +13,9 @@
 //! of the term, because that message overrides promises however late it arrives. A change of voters restarts it,
 //! because a new quorum may not include those that promised. Promises delay every failover, so voters stop making them
 //! while the hold is enough.
+//!
+//! The promise is used below feature level 7, or with a distant quorum. It outlasts term changes, reconnections and
+//! restarts, in all of which the usual rule against deposing a leader is forgotten.
 
 use std::collections::VecDeque;
 

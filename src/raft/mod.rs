@@ -24,7 +24,7 @@
 //! - **Recovery** (`recovering`). A server that lost its log is excluded from quorums until it has resynced.
 //! - **Durability** (`ready`). A message is sent only after the state that it describes is durable.
 //!
-//! `docs/internals/raft.md` explains the differences from the paper.
+//! `docs/internals/raft.md` lists the main differences from the paper, and the remaining risks.
 
 mod catch_up;
 mod distance;

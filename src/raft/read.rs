@@ -5,7 +5,7 @@
 //! leader had committed anything when the request arrived. A response also serves the server's earlier requests.
 //!
 //! A follower's request counts as its confirmation, for that request only. With three voters the leader therefore
-//! responds at once, without a round. `docs/internals/raft.md` has the safety argument.
+//! responds at once, without a round. The safety argument is below.
 //!
 //! Requests and rounds are paced alike: the next one starts when none is in flight, or after a short interval. A fast
 //! network therefore gets large batches, and on a slow one a read does not wait for the previous round trip.
@@ -20,6 +20,24 @@
 //! one waits 3 ms longer, because overlapping them would mainly shrink the batches.
 //! `src/node/replica/tests/round_trips.rs` asserts the resulting round trips: among 16 concurrent clients, a read
 //! takes at most 1.3 on any of three nodes.
+//!
+//! # A follower confirms its own reads
+//!
+//! A read is linearizable if each member of a quorum was still in the leader's term at some time after the read
+//! arrived. Terms never decrease, so no later leader had been elected by that arrival, and the leader's commit index
+//! covers every write that was complete. The follower was in that term when it sent the request, and the leader when it
+//! received it. No clock is involved.
+//!
+//! - **Another term.** A request carries the term in which it was sent, and the leader accepts only its own.
+//! - **Delayed, resent or batched requests.** A request serves only the reads that arrived before its first copy was
+//!   sent. It confirms no round, no lease and no read of another node. Nodes do not relay these requests.
+//! - **Learners and membership changes.** The quorum is that of a round: the voters of the leader's latest membership,
+//!   with both majorities if it is joint.
+//! - **A recovering or wiped follower.** It may have forgotten a term, and needs an index that was confirmed without
+//!   it. A follower counts only after it has reported, on the current connection, that it is not recovering.
+//! - **A new leader.** It responds only after a commit in its term.
+//! - **A transfer.** Requests wait for its end. A late `TimeoutNow` is harmless, because the successor needs the vote
+//!   of the leader or of the requester.
 
 use std::collections::{BTreeMap, VecDeque};
 

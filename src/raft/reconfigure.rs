@@ -11,6 +11,9 @@
 //!   its acknowledgements could come from another incarnation.
 //! - A **removed** server receives the log until it learns of its removal or times out, so that it does not keep
 //!   campaigning. A removed leader completes the change, transfers leadership and steps down.
+//!
+//! Joint consensus avoids the known flaw in single-step changes. A learner has no deadline, so a slow node needs no
+//! second command. A removed server receives the log for up to four election timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 

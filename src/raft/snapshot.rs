@@ -9,6 +9,15 @@
 //! ([`Raft::chunk_stored`]), so transfers resume after any loss. When the snapshot is durable and loaded, the driver
 //! calls [`Raft::install_snapshot`]. Log, membership and commit index change at once, and the disk follows in the next
 //! batch (`Batch::install`).
+//!
+//! - Installing a large state takes time, so a second response reports that the snapshot is installed and durable. Only
+//!   that one advances `match_index`.
+//! - A follower that already has the snapshot's last entry declines the transfer. It only needed to learn that the
+//!   entry is committed.
+//! - The follower builds the state and checks its hash before it renames the file, so a restart never finds an unusable
+//!   received snapshot.
+//! - Entries that follow a snapshot in transit are kept, up to half the log limit, so that a slow follower can still
+//!   catch up.
 
 use super::message::{Envelope, InstallSnapshot, InstallSnapshotResponse, Message};
 use super::node::{Raft, Role};

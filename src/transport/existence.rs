@@ -3,6 +3,9 @@
 //! A member proves it by naming a cluster id or a restored backup in its handshake, or by rejecting the node on behalf
 //! of its cluster. A member with much data takes longer to load it than the others take to elect a leader, so it
 //! rejects empty nodes in that way until it can serve them.
+//!
+//! The node records that fact. From then on it does not campaign, and votes only for a node with a log. Members that
+//! cannot be reached have no effect, so an empty majority can found a new cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
