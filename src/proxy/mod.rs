@@ -1,5 +1,5 @@
 //! `raftline proxy`: relays each client's bytes to the leader, and sends them again after a failover.
-//! `docs/internals/proxy.md` has the rules. The proxy parses no command.
+//! `docs/internals/proxy.md` has the terms and an example. The proxy parses no command.
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
@@ -9,6 +9,67 @@
 //! | `runtime` | Sockets, timers and counters |
 //!
 //! All but `runtime` take bytes and the time, and return actions, so the simulator runs them unchanged.
+//!
+//! # Rules
+//!
+//! **1. A link belongs to one leader and one term.** Only that node appends its writes, and only while it is open. It
+//! never forwards them. If the node stops, loses leadership or times out on an appended write, it drops the link
+//! without a reply. Any other close ends with a frame that forbids resuming.
+//!
+//! **2. The proxy releases output only at a checkpoint.** A checkpoint has:
+//!
+//! - the requests that are answered, and the input to keep, which starts earlier in an open `MULTI`;
+//! - the changes of the connection's state up to that request, which are opaque to the proxy;
+//! - a *floor*: a committed index below every entry of an unanswered request.
+//!
+//! A client that waits or listens gets one each second. For an idle client, the watch raises the floor. The proxy
+//! acknowledges the checkpoints that it has received.
+//!
+//! **3. Each entry of a link has a note**, with the token's hash, the request's number and the last acknowledgement.
+//! Notes never affect the state. Every node records the replies to these entries in its *journal*, also while it
+//! replays its log. A note frees the acknowledged records of its client. The journal knows the index after which it is
+//! complete. Snapshots and unreadable notes raise that for all clients, and an eviction for those in one of 4,096 hash
+//! buckets.
+//!
+//! **4. A new link first settles the old ones.** The leader closes the token's other link, applies its log to the
+//! present end, and has a quorum confirm that it leads. It restores the state, and checks the password and permissions
+//! again. For each request that was sent before, the first matching row applies:
+//!
+//! | The request | Outcome |
+//! | --- | --- |
+//! | Concerns only the connection, or is a read that no note can carry | Runs |
+//! | Is administrative | In doubt |
+//! | Has a record | That reply. In doubt if the reply was too large to keep, or if a check now rejects the request. |
+//! | Precedes a record, or the journal is not complete from the floor | In doubt |
+//! | Any other | Runs |
+//!
+//! A request in doubt gets an error. A close would make libraries resend writes that have run.
+//!
+//! **5. A write waits until all earlier replies can be recovered**, because a read cannot run again after it. Each
+//! earlier request must be one of these:
+//!
+//! - Acknowledged, or concerning only the connection.
+//! - A non-blocking write that takes an entry. Only one that arrives alone, with everything acknowledged, may skip the
+//!   log.
+//! - A plain read that a note carries. Every node runs it for its journal, just before that entry.
+//!
+//! A client that sends one request at a time never waits, and its notes carry nothing.
+//!
+//! **6. A lost link returns no pop**, because the journal may deliver it. An open link judges delivery by the send
+//! queue of the client's socket, which the proxy reports. The proxy sends nothing again for a client that has closed,
+//! whose library may have resent the write.
+//!
+//! **7. Subscriptions resume without a gap.** Every node keeps its recent messages, and a checkpoint has the
+//! subscriber's position. If the messages from there are gone, the node closes the connection.
+//!
+//! # The node's side
+//!
+//! | Part | Start at |
+//! | --- | --- |
+//! | Open links, and the journal | `src/node/links/mod.rs` |
+//! | Opening and restoring a link | `src/client/connection/link/mod.rs` |
+//! | Rules 4 and 5 | `src/client/connection/state/link/mod.rs` |
+//! | The note's encoding | `src/kv/apply/encoding/note.rs` |
 
 mod buffer;
 mod discovery;

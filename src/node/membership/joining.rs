@@ -9,7 +9,19 @@
 //! initial members that it does not hear from, and those must be reachable and empty for a while before founding.
 //!
 //! A node also exchanges profiles with its own address. It neither founds nor joins while that leads to another
-//! process. `docs/internals/peer-protocol.md` states the guarantees.
+//! process.
+//!
+//! An empty node starts without a membership, so it neither votes nor campaigns. Founding needs all initial members to
+//! be empty for 3 seconds, with the same list. The first membership binds their incarnations, so a founder that is
+//! wiped has no vote, even before the first election.
+//!
+//! Any other node asks to join. The leader first calls its address, and must reach the same incarnation. It then adds a
+//! learner, or demotes the wiped member at that address to one. It rejects an ID that belongs to a member at another
+//! address.
+//!
+//! Once a committed membership has its incarnation, the node records that and never asks again. A member that is
+//! removed or replaced therefore cannot return with the same data directory, and two processes cannot take an ID from
+//! each other in turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! The state of a connection that a proxy relays. `docs/internals/proxy.md` has the rules.
+//! The state of a connection that a proxy relays. `src/proxy/mod.rs` has the rules, of which this module implements 4
+//! and 5.
 //!
 //! The pipeline's tickets continue from link to link, so a ticket is also the *number* of its request.
 
