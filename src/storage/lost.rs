@@ -6,6 +6,10 @@
 //!
 //! A directory with another lock file or identity has replaced this one, as in a restore, and is left alone. So is
 //! the place from which the directory was moved or unmounted: a start on the moved one would lack the later writes.
+//!
+//! A running node checks the name of its active segment after each batch, so it acknowledges no write into a deleted
+//! file. It checks its other files every second. If a segment or the newest snapshot is gone, it takes a snapshot, and
+//! replaces the log with one segment that starts from it.
 
 use std::io;
 use std::path::{Path, PathBuf};

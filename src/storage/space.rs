@@ -2,6 +2,16 @@
 //!
 //! The log may use all of it. A snapshot may use most of the reserve, because it lets the log be dropped. A spare is
 //! only an optimisation and never touches the reserve. Redundant files are given up as soon as space is tight.
+//!
+//! Freeing space needs space, because the log can be dropped only after a snapshot is written. These rules keep that
+//! possible:
+//!
+//! - The history is deleted first.
+//! - Spares never use the `storage.min_free_space` reserve, and snapshots leave a quarter of it for the log.
+//! - When space is tight, the node keeps only the newest snapshot, the log after it, and one spare.
+//! - The last 1/32 of a segment (at most 64 KiB) is used only if the next segment cannot be allocated.
+//! - On a full disk, the node deletes `ballast` to write a small snapshot, the identity or a rebuilt log.
+//! - A write that still cannot get a segment is retried every 250 ms.
 
 use super::datadir::ballast;
 use super::error::{DiskError, PersistError};

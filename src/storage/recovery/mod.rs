@@ -1,4 +1,18 @@
 //! Opens a data directory: checks its identity, recovers its contents and handles corruption.
+//!
+//! At startup, the node does the following:
+//!
+//! 1. Locks the directory and reads the identity.
+//! 2. Loads the newest valid snapshot.
+//! 3. Syncs the last two segments and evicts them from the page cache, so that it reads what the disk really holds.
+//! 4. Checks that segments are consecutive and that each header continues the previous segment.
+//! 5. Replays the batches. Batch numbers and indexes must have no gaps, terms must not decrease, and a term has one
+//!    vote.
+//! 6. Classifies every sector after the last complete batch, by the table in `docs/internals/disk-format.md`.
+//! 7. Checks that there is no gap between the snapshot and the log, and that the log reaches the end mark.
+//! 8. Zeroes and syncs any torn batch, writes a seal or base record that a crash interrupted, and deletes temporary
+//!    files.
+//! 9. Reads the log again up to the applied mark, and applies those entries, so that only later ones stay in memory.
 
 pub(super) mod copy;
 pub(super) mod quarantine;

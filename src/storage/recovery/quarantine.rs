@@ -2,6 +2,17 @@
 //!
 //! Before any file moves, the identity durably records that the node is recovering, with its known term and vote. A
 //! crash can therefore never leave a node that has lost entries without knowing it.
+//!
+//! The node confirms corruption with a second, uncached read, and then does the following:
+//!
+//! 1. Salvages the highest term, its vote and the latest membership from the readable data. If the vote is missing, it
+//!    assumes that it voted for itself.
+//! 2. Empties `damaged/`, and saves the term and vote in the identity with `log = being set aside`.
+//! 3. Deletes the spares, and moves the segments and snapshots to `damaged/`.
+//! 4. Sets `log = being fetched again`, and starts a new log with the saved term and vote.
+//! 5. Catches up from the leader, and sets `log = whole`. Until then, it neither votes nor counts toward a quorum.
+//!
+//! After a crash, the repair resumes from the recorded stage. `RAFT REBUILD` starts the same repair.
 
 use std::path::{Path, PathBuf};
 

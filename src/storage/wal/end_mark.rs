@@ -9,6 +9,9 @@
 //! ```
 //!
 //! Numbers are little-endian. The record lies within one sector and is overwritten in place.
+//!
+//! The file's name ends in `.tmp` so that a release that does not maintain it deletes it, and a rollback leaves no
+//! stale mark.
 
 use std::io;
 use std::path::{Path, PathBuf};

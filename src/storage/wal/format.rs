@@ -1,4 +1,5 @@
-//! Bytes of the log: sectors, batches, records and the header of a segment. `docs/internals/disk-format.md` says why.
+//! Bytes of the log: sectors, batches, records and the header of a segment. `docs/internals/disk-format.md` has the
+//! types of record.
 //!
 //! ```text
 //! segment   | sector 0: header | batch | batch | ... | seal | never written, or left over |
@@ -21,6 +22,13 @@
 //!
 //! Version 2 added the record of type 4, and a log that does not begin with segment 1; version 3 lines of the
 //! identity. Nothing that an earlier version wrote changed its meaning, so all are read.
+//!
+//! The trailer of a sector costs 4% of the space and lets recovery tell a torn write from corruption. After a crash,
+//! each sector is valid, zero, or valid with an older segment number. Anything else is corrupt. With one checksum per
+//! record, a bit flip in the last record would look like a torn write. Client data never reaches a trailer, so it
+//! cannot forge one.
+//!
+//! A write is padded with zeroes to the end of its 4 KiB page, which avoids reading the page first.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,14 @@
 //! The write-ahead log: a sequence of segments, of which only the last is written.
+//!
+//! An append is one write with `O_DIRECT` and `O_DSYNC`. Batches over 4 MiB, and file systems without direct I/O, use a
+//! buffered write and `fdatasync`.
+//!
+//! A new segment starts in these steps:
+//!
+//! 1. Write the header into a spare, and sync it.
+//! 2. Rename the spare, and sync the directory.
+//! 3. Write a seal into the old segment, and sync it. The seal makes a missing last segment detectable.
+//! 4. Write the batch into the new segment.
 
 pub(super) mod applied_mark;
 pub(super) mod end_mark;
