@@ -9,6 +9,9 @@
 //!
 //! A write waits only before its scripts run. Their effects are valid only at the current end of the log, so the leader
 //! appends or discards them at once.
+//!
+//! The leader's own entries, such as expiry and evictions, bypass the queue, because its first write may be waiting for
+//! them.
 
 mod checks;
 mod hold;

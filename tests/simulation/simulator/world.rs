@@ -7,6 +7,41 @@
 //! `faults` injects the faults, `operator` changes the membership meanwhile, and `twists` adds rare scenarios.
 //! `deadlines` and `readiness` add checks of a cluster that has recovered.
 //! `joining` and `proxied` are shorter kinds of run, and a `scenario` follows a script instead of a seed.
+//!
+//! # Phases
+//!
+//! Four of five seeds start at the latest feature level, four of five have job queues, and half set
+//! `delivery at-least-once`.
+//!
+//! Every seed has the first of these phases, and every even seed has all three. The safety checks run in each. They
+//! differ in what time and errors must satisfy:
+//!
+//! - **Random faults.** A node that has known no leader since a request arrived ends it within two timeouts, or a
+//!   blocking command within two elections if those take longer. No request hangs. Any temporary error is allowed.
+//! - **Healthy, for 8 s after the recovery.** No error, closed connection, election or returned element. Each reply
+//!   takes under 250 ms beyond its own wait.
+//! - **One fault, on a new cluster with the default settings.** The bounds and the error codes in that fault's row.
+//!   `--single-fault` runs only this phase.
+//!
+//! The rows are in `single_fault::table`. They cover a killed leader, a cut-off node, a paused process, paused, slow
+//! and full disks, a long script, a large write, and a full cache with an absent follower. Before the healthy phase,
+//! the members restart only if the seed's limits are too low for its load, or if a preferred voter would take over.
+//!
+//! # Random faults
+//!
+//! - **Network.** Loss, duplication, reordering, delay, limited bandwidth, broken connections, one-way and partial
+//!   partitions.
+//! - **Disks.** Lost and torn unsynced writes, bit flips, slow or failed syncs, stalls, full disks, uneven free space.
+//! - **Clocks.** Drift, pauses, large jumps on a minority.
+//! - **Versions.** Mixed and pinned feature levels.
+//! - **Nodes.** Crashes, power failures, graceful stops, replay at startup, entries that take time, priorities, wiped
+//!   or rolled-back data directories.
+//! - **Clients.** Giving up and closing, resending, sharing a connection, replies that arrive late or never.
+//! - **Operator.** Membership changes, transfers, snapshots and rebuilds, including unsafe requests that must be
+//!   rejected.
+//!
+//! Rollbacks are injected only when a majority still has the data, and clock drift stays within the bound that lease
+//! reads assume.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
