@@ -12,6 +12,9 @@
 //! a new pipeline is held too, as a *candidate*. So is what a client leaves in the queue when it gives up. A candidate
 //! is dropped only if its client has given up and another has sent all of it again. No write to its keys overtakes it:
 //! if that write may be a renewal, all candidates start.
+//!
+//! The node delays no read and no possible renewal in order to recognize a resent pipeline, which can therefore apply
+//! three times. Any script and any write to a key with a TTL may be a renewal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
