@@ -1,4 +1,14 @@
 //! One follower as its leader sees it (Raft figure 2, "volatile state on leaders").
+//!
+//! A session changes with every term and connection. The leader applies these rules to a response:
+//!
+//! 1. Ignore a response from another session.
+//! 2. On success, set `match_index = max(match_index, last_index)` and `next_index = max(next_index, match_index + 1)`.
+//!    Every request up to `last_index` is no longer in flight.
+//! 3. Ignore a rejection if `prev_log_index ≤ match_index`, or if it is for a different position than the current
+//!    probe.
+//! 4. On any other rejection, probe from the follower's conflict hint, but never below `match_index + 1`.
+//! 5. After a timeout, send an empty request that follows the last entry in flight. Resend only if it is rejected.
 
 use std::collections::VecDeque;
 

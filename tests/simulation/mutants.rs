@@ -7,9 +7,10 @@
 //! ```
 //!
 //! The program injects the bugs into a copy of the source tree and runs itself from there. For each bug it runs the
-//! scenarios, starting with the one recorded in the table. If none fails, it tries the recorded seed, then alternates
-//! between other seeds and other schedules of that one: any change to the product alters the schedule, but the settings
-//! that exposed a rare bug are still the likeliest to do so. The table is saved after each bug.
+//! scenarios, starting with the one recorded in the table, unless it has `--seeds-only`. If none fails, it tries the
+//! recorded seed, then alternates between other seeds and other schedules of that one: any change to the product alters
+//! the schedule, but the settings that exposed a rare bug are still the likeliest to do so. The table is saved after
+//! each bug.
 //!
 //! It fails if a bug is missed, which means that the simulation is too gentle or that the bug is harmless.
 #![allow(

@@ -6,6 +6,8 @@
 //!
 //! Only the origin mark shows that a directory is such a copy. In the original, the same gaps are corruption. They also
 //! are for a member of a cluster, whose peers rely on what it acknowledged. No copy explains an invalid checksum.
+//!
+//! The segments that it does not keep move to `damaged/`, with a warning.
 
 use std::path::{Path, PathBuf};
 

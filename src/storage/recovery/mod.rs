@@ -1,5 +1,8 @@
 //! Opens a data directory: checks its identity, recovers its contents and handles corruption.
 //!
+//! The first start creates a segment and then the identity. One empty segment without an identity is therefore an
+//! interrupted first start. Otherwise, a missing identity or log is corruption.
+//!
 //! At startup, the node does the following:
 //!
 //! 1. Locks the directory and reads the identity.
