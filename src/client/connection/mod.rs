@@ -11,6 +11,10 @@
 //! them. `tests/tidy` enforces that.
 //!
 //! The client of a proxy passes the same stages. `link` unwraps its bytes, and `restore` gives it its earlier state.
+//!
+//! A linearizable read also confirms the requests that its connection had already received, until that connection
+//! writes. With a lease, only a read without keys does. A pipeline of `SUBSCRIBE`s or `WATCH`es therefore takes one
+//! round trip.
 
 mod check;
 mod decode;

@@ -11,11 +11,18 @@
 //! 4. Checks that segments are consecutive and that each header continues the previous segment.
 //! 5. Replays the batches. Batch numbers and indexes must have no gaps, terms must not decrease, and a term has one
 //!    vote.
-//! 6. Classifies every sector after the last complete batch, by the table in `docs/internals/disk-format.md`.
+//! 6. Classifies every sector after the last complete batch, using the table below.
 //! 7. Checks that there is no gap between the snapshot and the log, and that the log reaches the end mark.
 //! 8. Zeroes and syncs any torn batch, writes a seal or base record that a crash interrupted, and deletes temporary
 //!    files.
 //! 9. Reads the log again up to the applied mark, and applies those entries, so that only later ones stay in memory.
+//!
+//! | Sector after the end of the log | Meaning |
+//! | --- | --- |
+//! | Zeroes, or valid with an older segment number | Unused |
+//! | Valid, and a consistent part of the next batch | Torn write |
+//! | Valid, from another batch of this segment or from a later segment | Corruption |
+//! | Invalid | Corruption, because nothing proves that the sector was unused |
 
 pub(super) mod copy;
 pub(super) mod quarantine;

@@ -3,7 +3,7 @@
 //! Before any file moves, the identity durably records that the node is recovering, with its known term and vote. A
 //! crash can therefore never leave a node that has lost entries without knowing it.
 //!
-//! The node confirms corruption with a second, uncached read, and then does the following:
+//! The node confirms corruption with a second, uncached read. If it can repair itself, it does the following:
 //!
 //! 1. Salvages the highest term, its vote and the latest membership from the readable data. If the vote is missing, it
 //!    assumes that it voted for itself.
