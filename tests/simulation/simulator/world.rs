@@ -13,8 +13,8 @@
 //! Four of five seeds start at the latest feature level, four of five have job queues, and half set
 //! `delivery at-least-once`.
 //!
-//! Every seed has the first of these phases, and every even seed has all three. The safety checks run in each. They
-//! differ in what time and errors must satisfy:
+//! Every seed has the first of these phases, and every even seed has all three. The safety checks run in each. The
+//! phases differ in what time and errors must satisfy:
 //!
 //! - **Random faults.** A node that has known no leader since a request arrived ends it within two timeouts, or a
 //!   blocking command within two elections if those take longer. No request hangs. Any temporary error is allowed.
