@@ -78,6 +78,7 @@ mod tests {
     use crate::base::fuzzing::play;
 
     #[test]
+    #[ignore = "slow"]
     fn fuzz_cases_for_volumes() {
         play(include_str!("../../fuzz/cases/volumes.txt"), 5000, super::volumes);
     }

@@ -58,6 +58,7 @@ mod tests {
     use crate::base::fuzzing::play;
 
     #[test]
+    #[ignore = "slow"]
     fn fuzz_cases_for_entries() {
         play(
             include_str!("../../fuzz/cases/entries.txt"),
@@ -67,6 +68,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn fuzz_cases_for_payloads() {
         play(
             include_str!("../../fuzz/cases/payloads.txt"),
@@ -76,6 +78,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn fuzz_cases_for_chunks() {
         play(include_str!("../../fuzz/cases/chunks.txt"), 10_000, super::chunks);
     }

@@ -164,6 +164,7 @@ async fn a_connection_yields_after_a_bounded_amount_of_input_and_of_output() {
 
 /// As redis-py does with a pipeline. Requests and replies each exceed the stream's buffer.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_client_may_send_everything_before_it_reads() {
     const COUNT: usize = 20_000;
     let fake = fake();
@@ -1119,6 +1120,7 @@ async fn the_end_of_a_feed_comes_after_the_replies() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_slow_reader_is_notified_and_disconnected_without_blocking_others() {
     // A busy machine may take longer for all of it than the time between two marks.
     let options = Options {

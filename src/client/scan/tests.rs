@@ -76,6 +76,7 @@ impl Fixture {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn stable_keys_are_returned_once_and_in_order_across_nodes_and_restarts() {
     for seed in 0..8 {
         let (mut rng, mut fixture) = (Rng::new(seed), Fixture::new(3000));

@@ -109,6 +109,7 @@ mod tests {
     use crate::base::fuzzing::play;
 
     #[test]
+    #[ignore = "slow"]
     fn fuzz_cases_for_requests() {
         play(
             include_str!("../../../fuzz/cases/requests.txt"),

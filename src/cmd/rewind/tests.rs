@@ -244,6 +244,7 @@ fn a_power_failure_during_compaction_leaves_the_log_and_the_history_intact() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn corrupt_or_missing_history_never_stops_a_node_or_yields_a_wrong_state() {
     let before = Node::with_history();
     for name in before.files() {

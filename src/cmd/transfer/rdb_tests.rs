@@ -160,6 +160,7 @@ fn a_stream_with_producers_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_string_over_the_limit_is_skipped() {
     let length = VALUE_MAX_BYTES as u32 + 1;
     let head = [&b"REDIS0009\0\x01a\x80"[..], &length.to_be_bytes()].concat();

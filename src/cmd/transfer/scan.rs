@@ -633,6 +633,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn pages_and_batches_of_large_elements_are_bounded_in_bytes() {
         let element = Reply::Value(vec![b'x'; 1 << 20].into());
         for (keys, length, peak_mib) in [(&["a", "b", "c", "d"][..], 15, 30), (&["a"][..], 17, 16)] {

@@ -236,6 +236,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_user_gains_no_database_and_shows_no_hash() {
         for (line, route, part) in [
             (

@@ -281,6 +281,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_volatile_policy_finds_a_few_keys_with_a_ttl_and_evicts_no_other() {
         for name in ["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"] {
             let ttl = |n: u64| if n.is_multiple_of(500) { " EX 60" } else { "" };

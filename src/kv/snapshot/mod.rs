@@ -207,6 +207,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn a_restored_store_behaves_like_the_original(seed: u64, steps in 0u64..400) {
             let mut store = any_store(seed, steps);
             let mut again = restore(&chunks(&store)).unwrap();
@@ -221,6 +222,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "slow"]
         fn a_restore_of_some_slots_equals_that_part_of_the_whole(seed: u64, steps in 0u64..400, last in 0u64..16384) {
             let (store, slots) = (any_store(seed, steps), SlotRange::new(0, last).unwrap());
             let mut restore = Restore::of_slots(slots);

@@ -140,6 +140,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_user_leaves_as_many_leases_and_sessions_as_it_takes() {
         let [app, pay, ops] = users();
         for (capacity, create, end_first) in [

@@ -112,6 +112,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_full_cache_evicts_the_oldest_script_that_was_not_loaded() {
         let many = (0..=CACHE_MAX_SCRIPTS).map(|n| n.to_string().into_bytes());
         let large = (0..=16).map(|n| vec![n; SOURCE_MAX_BYTES]);

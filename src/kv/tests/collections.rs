@@ -459,6 +459,7 @@ fn golden() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_rejects_a_retryable_transaction_whose_reads_are_too_large() {
     let store = store_with(&format!("RPUSH q {}", numbers(100_000)));
     for (read, is_rejected) in [

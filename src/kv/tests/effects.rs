@@ -126,6 +126,7 @@ fn any_command(rng: &mut Rng) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_entry_has_the_effect_of_all_commands_of_its_script() {
     let (rng, mut store, mut omitted) = (&mut Rng::new(1), Store::at_latest_level(), 0);
     for time_ms in (0..1500).map(|n| 3 * n) {

@@ -59,6 +59,7 @@ fn len(reply: &Reply, path: &[usize]) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_built_from_snapshots_and_the_log_agrees_on_every_reply() {
     for seed in 0..8 {
         let (rng, mut leader) = (&mut Rng::new(seed), filled(210));

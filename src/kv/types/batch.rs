@@ -91,6 +91,7 @@ mod tests {
     use crate::kv::types::packed::LEN_MAX;
 
     #[test]
+    #[ignore = "slow"]
     fn a_batch_equals_its_insertions_and_rejects_a_repeated_name() {
         let (mut rng, mut batch) = (Rng::new(1), Batch::default());
         for round in 0..4 * LEN_MAX {

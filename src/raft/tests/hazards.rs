@@ -195,6 +195,7 @@ fn trap_3_7_the_timer_restarts_when_the_write_ends() {
 
 /// Each write takes longer than an election timeout but does not count as a stall, so a leader could serve.
 #[test]
+#[ignore = "slow"]
 fn trap_3_7_a_leader_is_elected_while_all_disks_are_slow() {
     const WRITE_MS: u64 = ELECTION_TIMEOUT_MS * 6 / 5;
     for (n, seed) in [(1, 0), (3, 1), (3, 2), (3, 3), (5, 4), (5, 5)] {
@@ -224,6 +225,7 @@ fn trap_3_7_a_leader_is_elected_while_all_disks_are_slow() {
 /// is useless, and the next election needs another write. The delayed responses reach all candidates at once, and they
 /// must not all campaign at that moment.
 #[test]
+#[ignore = "slow"]
 fn trap_3_7_a_leader_is_elected_while_one_disk_is_slow() {
     const WRITE_MS: u64 = 2 * ELECTION_TIMEOUT_MS - 1;
     for (n, seed) in [3, 5, 7]

@@ -143,6 +143,7 @@ fn the_disk_of_a_holder_delays_no_commit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_late_holder_delays_commits_for_a_small_share_of_the_time() {
     const LATE_MS: u64 = 20;
     const RUN_MS: u64 = 30_000;

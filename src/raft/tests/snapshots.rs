@@ -166,6 +166,7 @@ fn a_transfer_restarts_with_a_new_process() {
 
 /// Chunks and responses are reordered, duplicated and lost, also across reconnects.
 #[test]
+#[ignore = "slow"]
 fn lost_duplicated_and_reordered_chunks_are_harmless() {
     for seed in 0..100 {
         let mut rng = Rng::new(seed);

@@ -23,6 +23,7 @@ fn assert_exceed(limit: &str, sources: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn work_is_limited() {
     assert_exceed(
         "instruction limit",

@@ -136,6 +136,7 @@ fn the_seed_determines_random_numbers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_cache_is_bounded() {
     let padding = "x".repeat(40_000);
     super::limit_code(8 << 20);

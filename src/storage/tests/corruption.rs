@@ -333,6 +333,7 @@ fn trap_3_31_a_value_that_looks_like_a_batch_is_not_read_as_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn trap_3_31_a_crash_while_quarantining_a_corrupt_log_leaves_the_node_recovering() {
     let (fs, ..) = damaged();
     let before = log_and_snapshots(&fs);

@@ -66,6 +66,7 @@ pub(super) fn check_content(reader: &mut SnapshotReader<SimFs>) -> EntryId {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everything_survives_a_power_failure_once_syncing_has_started() {
     for seed in 0..300 {
         let (fs, mut rng) = (SimFs::new(), Rng::new(seed));

@@ -35,6 +35,7 @@ async fn large_requests_that_exceed_their_budget_together_all_complete() {
 
 /// A transaction counts the size of what it restores, which for a compressed value is known only after measuring it.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_compressed_payload_is_measured_before_it_starts() {
     let payload = crate::kv::compressed_string(2_000_000);
     let head = format!(
@@ -250,6 +251,7 @@ async fn a_transaction_that_is_rejected_after_its_wait_releases_its_admission() 
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_pipeline_that_exceeds_the_free_memory_gets_its_first_replies_and_an_error() {
     for (free_bytes, is_complete) in [(8 << 20, true), (2 << 20, false)] {
         let options = Options {

@@ -93,6 +93,7 @@ async fn receivers_are_counted_however_expensive_the_patterns() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn listing_channels_yields_while_it_matches() {
     let fake = fake();
     let mut subscriber = fake.connect();

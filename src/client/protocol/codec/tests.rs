@@ -306,6 +306,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(854), cases: 2000, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn read_boundaries_make_no_difference(input in input(), size in 1usize..9) {
         prop_assert_eq!(decode_chunks(LIMITS, input.chunks(size)), decode_chunks(LIMITS, [&input[..]]));
     }

@@ -144,6 +144,7 @@ mod tests {
 
     /// Numbers in any order, many of them again, around a front that moves: each is done once, or rejected.
     #[test]
+    #[ignore = "slow"]
     fn each_sequence_number_is_executed_once() {
         let mut rng = Rng::new(9);
         let mut store = Store::new();

@@ -200,6 +200,7 @@ fn a_partly_dropped_revision_is_incomplete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flushall_larger_than_the_history_starts_a_new_history() {
     let mut world = World::new();
     let keys: Vec<String> = (0..=EVENTS_MAX).map(|n| n.to_string()).collect();

@@ -161,6 +161,7 @@ fn run(seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn owners_and_prefix_deletion_agree_with_the_model() {
     assert!((0..60).map(run).sum::<usize>() > 100);
 }

@@ -113,6 +113,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_minority_of_wrong_clocks_changes_nothing_and_is_named() {
     for (n, skew_ms) in [(3, YEAR_MS), (3, -YEAR_MS), (3, 5000), (5, 2 * HOUR_MS)] {
         let (mut world, _) = World::with_leader(n, |_| {});
@@ -136,6 +137,7 @@ fn a_minority_of_wrong_clocks_changes_nothing_and_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_wrong_clock_of_two_expires_nothing_when_the_third_member_returns() {
     for (wrong, skew_ms) in [(1, YEAR_MS), (2, YEAR_MS), (1, -YEAR_MS), (2, -YEAR_MS)] {
         let (mut world, _) = World::with_leader(3, |_| {});

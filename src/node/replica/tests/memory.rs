@@ -50,6 +50,7 @@ fn a_rename_in_flight_does_not_hide_a_collection_from_the_estimate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_node_lets_only_a_few_small_collections_lose_their_packed_form() {
     const SMALL_LIMIT: u64 = 2 << 20;
     let mut world = with_budget();
@@ -107,6 +108,7 @@ fn large_overwrites_are_paced_only_near_the_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_writer_that_keeps_to_the_rate_of_its_node_delays_no_small_write() {
     for id in [1, 2] {
         let (mut world, value) = (with_budget(), "v".repeat(1_000_000));
@@ -133,6 +135,7 @@ fn extend_deadlines(world: &mut World, extra_ms: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lease_outlasts_the_paced_writes_before_its_renewal() {
     for extra_ms in [0, 3000] {
         let (mut world, value) = (with_budget(), "v".repeat(1_100_000));

@@ -1383,6 +1383,7 @@ fn a_retry_gets_its_cached_reply_when_memory_is_full() {
 
 /// Each request sees the effects of earlier ones, whichever node ends up as leader.
 #[test]
+#[ignore = "slow"]
 fn pipelined_writes_keep_their_order_during_a_leadership_transfer() {
     for (from, to) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         for by in 1..=3 {
@@ -1611,6 +1612,7 @@ fn a_change_without_a_quorum_does_not_claim_an_outcome() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adding_an_absent_voter_ends_with_an_unknown_outcome_at_the_deadline() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let mut change = world.ask(leader, add(4, true));

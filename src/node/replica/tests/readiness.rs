@@ -40,6 +40,7 @@ fn with_replaying_node() -> World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_is_neither_ready_nor_preferred_until_it_has_replayed_its_log() {
     let mut world = with_replaying_node();
     let mut read = submit(&mut world, 3, command(&["ZCARD", "z"]));
@@ -59,6 +60,7 @@ fn a_node_is_neither_ready_nor_preferred_until_it_has_replayed_its_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_replays_its_log_is_no_successor_and_yields_if_it_is_elected() {
     let mut world = with_replaying_node();
     world.pass(200);

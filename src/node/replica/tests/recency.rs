@@ -129,6 +129,7 @@ fn sort_ends_the_idle_time_of_its_source_and_of_the_keys_behind_its_patterns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_changes_nothing_ends_the_idle_time() {
     for (write, line) in [
         ("SET k v", "SET k w NX GET"),

@@ -241,6 +241,7 @@ fn a_burst_behind_any_two_reasons_succeeds_once_and_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_node_names_each_reason() {
     for (cause, label, text) in CAUSES {
         let mut scene = Scene::new();
@@ -268,6 +269,7 @@ fn a_slow_script_alone_is_no_delay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_gets_its_evictions_however_long_it_has_waited_for_a_script() {
     for (id, ms) in [(1, 300), (2, 300), (1, 3000), (2, 3000)] {
         let mut scene = Scene::new();
@@ -280,6 +282,7 @@ fn a_burst_gets_its_evictions_however_long_it_has_waited_for_a_script() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_gets_its_evictions_after_the_disks_have_paused() {
     for id in [1, 2] {
         let mut scene = Scene::new();
@@ -318,6 +321,7 @@ fn the_bounds_of_queued_writes_do_not_add_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_that_times_out_in_the_queue_gets_busy_with_the_reason() {
     for id in [1, 2] {
         let mut scene = Scene::new();

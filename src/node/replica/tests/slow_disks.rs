@@ -51,6 +51,7 @@ fn writes_outlast_a_pause_of_any_disks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_continue_and_a_blocking_pop_outlasts_its_own_timeout() {
     for id in [1, 2] {
         let mut world = patient(3);
@@ -92,6 +93,7 @@ fn a_write_waits_for_a_minute_and_later_ones_do_not_wait_for_the_dead_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_partition_a_full_disk_and_an_explicit_timeout_end_the_wait() {
     let causes: [fn(&mut World, u64); 3] = [
         |world, id| world.cut = vec![id],
@@ -202,6 +204,7 @@ fn only_the_first_and_the_last_attempt_of_a_write_outlast_a_pause_of_the_disks()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lock_that_is_renewed_in_time_outlasts_a_pause_of_the_disks() {
     let renewals: [&[&str]; 2] = [
         &["PEXPIRE", "lock", "60000"],

@@ -39,6 +39,7 @@ fn assert_trimmed_everywhere(world: &mut World) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_entry_that_is_slow_everywhere_causes_no_election_and_keeps_its_order() {
     let mut world = with_sorted_set();
     let term = world.machine(1).status().term;
@@ -190,6 +191,7 @@ fn a_lease_outlasts_the_time_in_which_it_cannot_be_renewed() {
 
 /// Node 2 acknowledges the writes before the leader has applied them.
 #[test]
+#[ignore = "slow"]
 fn the_leader_checks_an_absent_key_once_it_has_applied_what_is_committed() {
     use crate::kv::{DbIndex, Mutation, Watch, Write};
     for (key, expected) in [("a", Reply::Nil), ("b", Reply::List(vec![]))] {

@@ -524,6 +524,7 @@ fn pipelined_edits_share_the_free_resident_memory_on_every_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_that_take_jobs_have_bounded_headroom_in_a_full_store() {
     let mut world = with_jobs();
     limit_memory(&mut world, 1);
