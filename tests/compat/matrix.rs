@@ -263,13 +263,19 @@ fn isolated_first_sentinel(redis_mode: &str) -> Option<()> {
     Some(())
 }
 
-fn loading_first_sentinel(redis_mode: &str) -> Option<()> {
-    let (programs, mut cluster) = (Programs::find()?, cluster_in(redis_mode));
+/// In the other modes, redis-rb and Predis raise `LOADING`.
+#[test]
+#[ignore = "slow"]
+fn clients_start_while_their_first_node_loads_in_sentinel_mode() {
+    let Some(programs) = Programs::find() else {
+        return;
+    };
+    let mut cluster = cluster_in("sentinel");
     cluster.make_leader(3);
-    let _disk = keep_loading(&mut cluster, 1)?;
-    let (start, mut matrix) = (Instant::now(), programs.start_sentinel_clients(&cluster));
-    matrix.recover("first sentinel loading", start, &[cluster.client_address(3)], &[]);
-    Some(())
+    if let Some(_disk) = keep_loading(&mut cluster, 1) {
+        let (start, mut matrix) = (Instant::now(), programs.start_sentinel_clients(&cluster));
+        matrix.recover("first sentinel loading", start, &[cluster.client_address(3)], &[]);
+    }
 }
 
 /// Runs each scenario with two values of `redis.mode`. An attribute applies to the test of `auto`.
@@ -298,7 +304,6 @@ in_both_modes! {
     #[ignore = "slow"] isolated_leader,
     #[ignore = "slow"] lost_quorum,
     #[ignore = "slow"] isolated_first_sentinel,
-    #[ignore = "slow"] loading_first_sentinel,
 }
 
 /// The baseline: a plain Redis with a Sentinel, and a Redis Cluster of one node.

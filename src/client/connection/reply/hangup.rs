@@ -18,7 +18,7 @@ use crate::client::commands::flag;
 use crate::client::connection::state::{ABANDONED, Context, Phase, Slot, State, Trace, slots};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Code, Error};
-use crate::node::{Invalidation, RedisMode, Withdrawal, is_stopping};
+use crate::node::{Invalidation, Withdrawal, is_stopping};
 
 /// A connection counts as new for this long after its first request could have timed out.
 const NEW_MARGIN: Duration = Duration::from_secs(1);
@@ -79,13 +79,10 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
     may_resend && (may_repeat || is_safe())
 }
 
-/// A sentinel has no data to load, so libraries do not ask the next one after `LOADING`.
+/// A sentinel has no data to load, so libraries do not ask the next one after `LOADING`. The other modes
+/// send that error all the same, because Predis forgets for good each sentinel that closes, and all may be loading.
 fn is_for_sentinel(cx: &Context<'_>, trace: &Trace) -> bool {
-    match trace.command_name() {
-        Some("SENTINEL") => cx.service.redis_mode() != RedisMode::Standalone,
-        Some("HELLO" | "AUTH") => cx.follows_sentinels(),
-        _ => false,
-    }
+    cx.follows_sentinels() && matches!(trace.command_name(), Some("SENTINEL" | "HELLO" | "AUTH"))
 }
 
 fn is_not_master(error: &Error) -> bool {

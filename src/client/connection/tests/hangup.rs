@@ -10,7 +10,7 @@ use super::*;
 use crate::base::limits::PIPELINE_REQUESTS_MAX;
 use crate::client::testing::deliver_at_least_once;
 use crate::kv::{Code, Reply};
-use crate::node::{Answer, Outcome, Queue, Stamp, Task, Tasks, stopping};
+use crate::node::{Answer, Outcome, Queue, RedisMode, Stamp, Task, Tasks, stopping};
 
 const LIBRARY: &str = "CLIENT SETINFO LIB-NAME redis-py";
 
@@ -160,6 +160,25 @@ async fn a_subscription_that_the_node_cannot_accept_closes_the_connection() {
     let mut scripted = Scripted::of_library().await;
     scripted.exchange(&resp("BRPOP jobs 0"), &[loading]).await;
     assert_eq!(read_line(&mut scripted.client).await, "-LOADING wait");
+}
+
+/// Predis would forget each node that closes.
+#[tokio::test]
+async fn a_loading_node_closes_at_sentinel_only_in_sentinel_mode() {
+    for mode in [RedisMode::Auto, RedisMode::Cluster, RedisMode::Sentinel] {
+        let mut scripted = Scripted::start();
+        scripted.service.set_redis_mode(mode);
+        let loading = Reply::error(Code::Loading, "wait");
+        scripted.exchange(&resp("SENTINEL MASTERS"), &[loading]).await;
+        let mut reply = [0; 8];
+        let bytes = scripted.client.read(&mut reply).await.unwrap();
+        let expected = if mode == RedisMode::Sentinel {
+            ""
+        } else {
+            "-LOADING"
+        };
+        assert_eq!(&reply[..bytes], expected.as_bytes(), "{mode:?}");
+    }
 }
 
 #[tokio::test]
