@@ -183,6 +183,7 @@ fn an_isolated_node_holds_no_client_but_admits_operators() {
         assert_eq!(error.kind(), ErrorKind::UnexpectedEof, "{request}");
     }
     assert!(tool(&cluster, 1, "STATUS").contains("leader"));
+    assert_eq!(tool(&cluster, 1, "PING").trim(), "PONG");
     assert_eq!(
         library(&cluster, 1).call("SENTINEL get-master-addr-by-name test"),
         "*-1"

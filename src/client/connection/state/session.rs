@@ -296,6 +296,7 @@ impl Session {
     pub(crate) fn ping_failure(&self, request: &[u8], service: &Service) -> Option<Error> {
         let fails = request == b"*1\r\n$4\r\nPING\r\n"
             && self.stale_reader.is_none()
+            && !self.has_tool_handshake
             && service.node.availability().is_out_of_service()
             && service.persona(&self.client).has(Trait::FailsPingInOutage);
         fails.then(|| Error::new(Code::ClusterDown, "this node cannot serve; ask another node"))
