@@ -28,11 +28,20 @@ impl Settings {
         let error_of = |problem| ConfigError {
             problems: vec![format!("{}{problem}", path.display())],
         };
-        let mut bytes = Vec::new();
+        // A pipe or a device may never end.
+        let is_regular = path.metadata().is_ok_and(|file| file.is_file());
+        let (mut bytes, max_bytes) = (
+            Vec::new(),
+            if is_regular {
+                u64::MAX
+            } else {
+                CONFIGURATION_MAX_BYTES
+            },
+        );
         File::open(path)
-            .and_then(|file| file.take(CONFIGURATION_MAX_BYTES + 1).read_to_end(&mut bytes))
+            .and_then(|file| file.take(max_bytes.saturating_add(1)).read_to_end(&mut bytes))
             .map_err(|error| error_of(format!(": cannot read the file: {error}")))?;
-        if bytes.len() as u64 > CONFIGURATION_MAX_BYTES {
+        if bytes.len() as u64 > max_bytes {
             let limit = units::size(CONFIGURATION_MAX_BYTES);
             return Err(error_of(format!(": the configuration is larger than {limit}")));
         }
@@ -129,6 +138,16 @@ mod tests {
     fn an_endless_file_is_rejected() {
         let error = Settings::load(Path::new("/dev/zero")).unwrap_err();
         assert!(error.to_string().contains("larger than 16MiB"), "{error}");
+    }
+
+    #[test]
+    fn a_regular_file_is_read_to_its_end() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut text = vec![b' '; CONFIGURATION_MAX_BYTES as usize + 1];
+        text.extend(b"\n\xff");
+        std::fs::write(&file, text).unwrap();
+        let error = Settings::load(file.path()).unwrap_err();
+        assert!(error.to_string().contains(":2: this is not UTF-8"), "{error}");
     }
 
     #[test]

@@ -26,7 +26,7 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("Shards that a node knows | # |", SHARDS_MAX),
     ("remembers as Cluster clients | # |", CLUSTER_CLIENTS_MAX),
     ("relayed to other shards | $", RELAY_MAX_BYTES),
-    ("including its users | $", CONFIGURATION_MAX_BYTES),
+    ("Redis's configuration files together | $", CONFIGURATION_MAX_BYTES),
     ("Sessions | # |", SESSIONS_MAX),
     ("| Leases | # |", LEASES_MAX),
     ("Keys per lease | # |", LEASE_KEYS_MAX),
