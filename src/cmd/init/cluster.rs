@@ -358,7 +358,9 @@ impl Cluster {
                 files.rewrite(name, text);
             }
         }
-        companions::replace_target(files, &old.host, host)?;
+        if self.choices.open_admin_port {
+            companions::replace_target(files, &old.host, host)?;
+        }
         Ok((old, new))
     }
 

@@ -127,6 +127,7 @@ pub(super) fn replaced(
     }
     let copies: String = [(PROXY_FILE, "raftline-proxy"), (PROMETHEUS_FILE, "prometheus")]
         .into_iter()
+        .filter(|(name, _)| *name == PROXY_FILE || cluster.choices.open_admin_port)
         .filter(|(name, _)| files.path(name).exists())
         .map(|(name, unit)| format!("Install {} again, and restart {unit}.\n", files.quoted(name)))
         .collect();

@@ -193,3 +193,13 @@ fn the_proxy_and_prometheus_get_the_address_of_a_replacement() {
         assert!(instructions.contains(name), "{instructions}");
     }
 }
+
+#[test]
+fn a_replacement_leaves_the_operators_own_prometheus_file_alone() {
+    let it = Deployment::new();
+    it.sh(0, "raftline init --dir prod a.example b.example c.example");
+    it.sh(0, "echo own >prod/prometheus.yml && ln prod/prometheus.yml link");
+    let instructions = it.sh(0, "raftline init --dir prod --replace 3 d.example");
+    it.sh(0, "[ prod/prometheus.yml -ef link ]");
+    assert!(!instructions.contains("prometheus"), "{instructions}");
+}
