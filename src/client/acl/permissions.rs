@@ -62,6 +62,7 @@ pub(crate) struct Permissions {
     reads_keys: bool,
     /// Whether `FUNCTION LIST` is allowed without the code. Monitoring tools send it as any user.
     lists_functions: bool,
+    denies_sync: bool,
 }
 
 /// What is allowed of one command.
@@ -139,6 +140,7 @@ impl Permissions {
                 .any(|entry| reads_keys(entry) && user.allows(entry)),
             lists_functions: !user.is_from_redis
                 && !Entry::find(b"function|list").is_some_and(is_denied_by_name),
+            denies_sync: rule::denies_absent(rules, "sync"),
             commands: allowed,
         }
     }
@@ -190,6 +192,14 @@ impl Permissions {
         }
         .name();
         Err(self.user().denied(&format!("run the '{name}' command")))
+    }
+
+    /// A dump needs this in addition to the rights of a backup.
+    pub(crate) fn check_sync(&self) -> Result<(), Error> {
+        match self.denies_sync {
+            true => Err(self.user().denied("run the 'sync' command")),
+            false => Ok(()),
+        }
     }
 
     /// Fails unless the user is an administrator: one that changing users could give no further right.

@@ -141,6 +141,15 @@ pub(super) fn allows_in_redis(rules: &[Rule], entry: Entry) -> bool {
     entry.has(flag::NO_AUTH) || last.map_or(is_wrapper, |rule| rule.allows)
 }
 
+/// Whether these rules deny by name a command that is not in the command table.
+pub(super) fn denies_absent(rules: &[Rule], name: &str) -> bool {
+    let last = rules.iter().rev().find(|rule| match rule.target {
+        RuleTarget::Absent(own) => own.eq_ignore_ascii_case(name),
+        target => target == RuleTarget::All,
+    });
+    last.is_some_and(|rule| !rule.allows && rule.target != RuleTarget::All)
+}
+
 fn is_denied_with(entry: Entry, category: &str) -> bool {
     let mut others = entry.own().denied_with.iter();
     others.any(|other| other.strip_prefix('@') == Some(category))

@@ -132,6 +132,8 @@ fn a_dump_needs_the_rights_of_a_backup() {
         ("~* +@all -@admin", false),
         ("~* +@all -raft", false),
         ("~app:* +@all", false),
+        ("~* +@all -sync", false),
+        ("~* -sync +@all -psync", true),
         ("~* +raft|backup", true),
     ] {
         put(&mut admin, &format!("ACL SETUSER tool reset on >pw {rules}"));

@@ -21,11 +21,11 @@ pub(super) fn screen(cx: &Context<'_>, action: &mut Result<Action, Error>, argv:
     let is = |name| argv.is(0, name) && keeps_name(name) && keeps_name("RAFT") && !cx.transaction.is_open();
     if is("SYNC") && argv.len() == 1 && cx.session.dump_options.allow_dump() {
         let backup = Argv::from_iter(["RAFT", "BACKUP"].map(Bytes::from));
-        let permitted = cx
-            .session
-            .access()
-            .parse(commands::lookup_request(&backup), &backup);
-        *action = permitted.map(|_| Action::View(Box::new(ViewRead::Backup(BackupKind::Dump))));
+        let access = cx.session.access();
+        let permitted = access
+            .parse(commands::lookup_request(&backup), &backup)
+            .and_then(|_| access.permissions().map_or(Ok(()), |own| own.check_sync()));
+        *action = permitted.map(|()| Action::View(Box::new(ViewRead::Backup(BackupKind::Dump))));
     } else if is("REPLCONF")
         && let Some(options) = announced(argv)
     {
