@@ -40,6 +40,8 @@ pub(crate) struct Change {
     pub pairs: Vec<(String, String)>,
     /// Whether an earlier start has set the same values. The node then starts even if its disk is full.
     pub is_repeated: bool,
+    /// Whether the policy is a `noeviction` that no directive has given. It must not stop the eviction from a cache.
+    pub is_policy_implied: bool,
     /// Called on another thread, with `false` before the write and with `true` after it.
     pub record: Box<dyn Fn(bool) -> Result<()> + Send>,
 }
@@ -100,11 +102,22 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
     let Some(Change {
         mut pairs,
         is_repeated,
+        is_policy_implied,
         record,
-    }) = change.filter(|_| is_single)
+    }) = change
     else {
         return Ok(());
     };
+    if !is_single {
+        tracing::warn!(
+            "this node has peers, so its changed directives for memory and databases have no effect; use CONFIG SET"
+        );
+        return Ok(());
+    }
+    service.node().ask(Operation::Status).await;
+    if is_policy_implied && !service.node().protection().cache_databases.is_empty() {
+        pairs.retain(|(name, _)| name != "maxmemory-policy");
+    }
     let record = spawn_blocking(move || record(false).map(|()| record)).await??;
     // The number of databases cannot decrease.
     let current = service.node().databases();

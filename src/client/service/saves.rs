@@ -3,16 +3,19 @@
 //! Each takes a snapshot. Under the name `redis-server`, the server then writes Redis's files. It also decides
 //! on SHUTDOWN, which depends on a save.
 
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::base::lock;
 use crate::base::platform::unix_time;
 use crate::client::commands::administration::Shutdown;
-use crate::kv::{Code, DataVersion, Error, Reply};
+use crate::kv::rdb::state_properties;
+use crate::kv::{Code, DataVersion, Error, Reply, Store};
 use crate::node::{Node, Operation, Outcome, stopping};
 
 /// Asks the server to write Redis's files.
@@ -30,8 +33,12 @@ pub(crate) struct ShutdownRequest {
     pub done: oneshot::Sender<Result<(), Error>>,
 }
 
+/// Returns the properties of a save, given its state and the data directory.
+type PropertyReader = fn(&Store, &Path) -> Vec<(String, Bytes)>;
+
 #[derive(Debug, Default)]
 pub(crate) struct Saves {
+    properties: OnceLock<(PropertyReader, PathBuf)>,
     shutdowns: OnceLock<mpsc::Sender<ShutdownRequest>>,
     files: OnceLock<mpsc::Sender<SaveRequest>>,
     /// The `save` directive, as pairs of seconds and changes.
@@ -72,6 +79,18 @@ impl Saves {
         (state.is_append_only, state.is_volatile) = (is_append_only, is_volatile);
         state.written_at_s = Some(unix_time().as_secs());
         requests
+    }
+
+    pub(crate) fn set_property_reader(&self, read: PropertyReader, data_dir: &Path) {
+        self.properties.get_or_init(|| (read, data_dir.into()));
+    }
+
+    /// The properties that a save of this state would have. Can block on the disk.
+    pub(crate) fn properties(&self, store: &Store) -> Vec<(String, Bytes)> {
+        match self.properties.get() {
+            Some((read, data_dir)) => read(store, data_dir),
+            None => state_properties(store),
+        }
     }
 
     /// From now on, each SHUTDOWN sends a request to the result.

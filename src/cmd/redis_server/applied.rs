@@ -7,7 +7,8 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::flags::Flags;
-use crate::kv::Store;
+use crate::config::Settings;
+use crate::kv::{Policy, Store};
 use crate::server::Change;
 use crate::server::redis_files::{Raised, write_atomically};
 use crate::storage::{REDIS_EVICTION_NAME, volatile};
@@ -91,7 +92,8 @@ pub(super) fn is_applied(flags: &Flags, data_dir: &Path) -> bool {
 
 /// What a single node must set before it serves. A flag that was removed returns to its default, except
 /// `cache-databases`.
-pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
+pub(super) fn change(flags: &Flags, settings: &Settings) -> Option<Change> {
+    let data_dir = &settings.config.node.data_dir;
     let ((before, raised_bytes), text, dir) = (recorded(flags, data_dir), text(flags), data_dir.to_owned());
     let raised = raised_line(flags, raised_bytes);
     // The record is synced, but a volatile log can have lost the write.
@@ -102,7 +104,16 @@ pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
         CACHE => false,
         _ => before.is_empty() || before.contains(name),
     });
-    pairs.retain(|(name, _)| name != POLICY || flags.policy.is_some() || before != KEEPS_POLICY);
+    let is_policy_implied = flags.cache.is_none()
+        && flags.effective_policy() == Policy::NoEviction
+        && flags.policy != Some(Policy::NoEviction);
+    let has_cache = settings
+        .extensions
+        .cache_databases
+        .is_some_and(|cache| cache.end() > 0);
+    if is_policy_implied && has_cache || flags.policy.is_none() && before == KEEPS_POLICY {
+        pairs.retain(|(name, _)| name != POLICY);
+    }
     let max_memory = pairs.iter_mut().find(|(name, _)| name == "maxmemory");
     if let Some(((_, value), bytes)) = max_memory.zip(raised_bytes) {
         *value = bytes.to_string();
@@ -110,6 +121,7 @@ pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
     (!is_repeated || may_be_lost).then(|| Change {
         pairs,
         is_repeated,
+        is_policy_implied,
         record: Box::new(move |is_done| match is_repeated {
             true => Ok(()),
             false => record(&dir, &[if is_done { &text } else { "" }, &raised].concat()),

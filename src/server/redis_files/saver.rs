@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::shutdown::Obeyed;
 use super::current::{RESTORE_REMEDY, is_configured_single};
+use super::properties::properties;
 use super::record::Record;
 use super::replace::Replacement;
 use super::watch::Watch;
@@ -97,6 +98,9 @@ impl Saver {
             .saves
             .write_files(persistence.appendonly, extensions.is_volatile);
         service.saves.set_valkey(persistence.is_valkey);
+        service
+            .saves
+            .set_property_reader(properties, &config.node.data_dir);
         let stop = CancellationToken::new();
         let saver = Arc::new(Saver {
             persistence,

@@ -3,7 +3,7 @@
 use support::client::Reply;
 use support::datasets::Product;
 use support::tools::raftline;
-use support::wait::{SOON, wait_until};
+use support::wait::{SOON, wait_for, wait_until};
 
 use super::reloads::stopped_with;
 use super::unread::export;
@@ -153,6 +153,36 @@ fn cache_databases_is_a_directive() {
 }
 
 #[test]
+fn the_default_policy_does_not_stop_a_cache_in_any_database() {
+    let policy = |volume: &Volume, db: &str| {
+        let mut node = volume.start(&raftline());
+        wait_for("the cache", SOON, || {
+            (node.setting("cache-databases") == db).then_some(())
+        });
+        node.run(&format!("SELECT {db}"));
+        node.setting("maxmemory-policy")
+    };
+    for (db, line) in [
+        ("0", "--maxmemory 3mb --cache-databases 0"),
+        ("1", "--maxmemory 3mb --cache-databases 1"),
+    ] {
+        let (mut volume, mut with_variable) =
+            (Volume::new(flags(line)), Volume::new(flags("--maxmemory 3mb")));
+        assert_eq!(policy(&volume, db), "allkeys-lru");
+        volume.flags = with_variable.flags;
+        assert_eq!(policy(&volume, db), "allkeys-lru", "{db}, without the directive");
+        with_variable
+            .variables
+            .push(("RAFTLINE_CLUSTER__CACHE_DATABASES", db.into()));
+        assert_eq!(
+            policy(&with_variable, db),
+            "allkeys-lru",
+            "{db}, from the variable"
+        );
+    }
+}
+
+#[test]
 fn a_raised_maxmemory_is_restored_for_the_same_directive() {
     let Some(redis) = Product::Redis7.program() else {
         return;
@@ -168,9 +198,13 @@ fn a_raised_maxmemory_is_restored_for_the_same_directive() {
     node.run("SAVE");
     let (same, mut other) = (volume.backup(), volume.backup());
     // Redis 7.4 keeps all keys. 0.1.5 and 0.1.6 evict.
-    let mut restored = same.start(&raftline());
-    assert_eq!(restored.setting("maxmemory"), raised);
-    assert_eq!(restored.run("DBSIZE"), Reply::Integer(300));
+    let dumped = Volume::new(volume.flags);
+    crate::daily::dumps::dump(Product::Redis7, node.address, &dumped.path(""), &[]).unwrap();
+    for backup in [same, dumped] {
+        let mut restored = backup.start(&raftline());
+        assert_eq!(restored.setting("maxmemory"), raised);
+        assert_eq!(restored.run("DBSIZE"), Reply::Integer(300));
+    }
     other.flags = flags("--maxmemory 3m --maxmemory-policy allkeys-lru");
     assert_eq!(other.start(&raftline()).setting("maxmemory"), "3000000");
     node.run("CONFIG SET maxmemory 3mb");

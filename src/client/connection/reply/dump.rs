@@ -14,7 +14,7 @@ use super::writer::Writer;
 use crate::client::connection::state::Context;
 use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
-use crate::kv::rdb::{FileFormat, file_dialect, state_properties, write_file};
+use crate::kv::rdb::{FileFormat, file_dialect, write_file};
 use crate::kv::{Code, Error, Import, Reply, Shard, err};
 use crate::node::{HeldView, Outcome, Rescue, Task, yield_to_requests};
 
@@ -32,11 +32,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             Err(error) => return self.put(cx, encoding, &error.into()).await,
         };
         let _pin = self.pin_view(cx, &state);
-        let ((sender, mut parts), is_valkey) = (mpsc::channel(QUEUED_CHUNKS), cx.service.saves.is_valkey());
+        let ((sender, mut parts), service) = (mpsc::channel(QUEUED_CHUNKS), Arc::clone(cx.service));
         thread::Builder::new().name("dump".into()).spawn(move || {
             yield_to_requests();
             // Nobody needs the result if the connection has ended.
-            let _ = sender.blocking_send(encode(state, is_valkey, &sender).map(|()| None));
+            let _ = sender.blocking_send(encode(state, &service, &sender).map(|()| None));
             drop(permit);
         })?;
         let mark = format!("{:016x}{:024x}", cx.service.random(), cx.service.random());
@@ -85,17 +85,17 @@ async fn copy(service: &Service) -> Result<(HeldView, OwnedSemaphorePermit), Err
 }
 
 /// The content is that of a save.
-fn encode(state: HeldView, is_valkey: bool, sender: &mpsc::Sender<Part>) -> Result<(), Error> {
+fn encode(state: HeldView, service: &Service, sender: &mpsc::Sender<Part>) -> Result<(), Error> {
     let mut store = state.into_store()?;
     if store.import().is_some() {
         return Err(err(Import::NOTICE));
     }
     store.return_revocable_pops()?;
     let format = FileFormat {
-        dialect: file_dialect(&store, None, is_valkey),
+        dialect: file_dialect(&store, None, service.saves.is_valkey()),
         target: None,
         compresses: true,
-        properties: &state_properties(&store),
+        properties: &service.saves.properties(&store),
     };
     write_file(&store, format, &mut |chunk| {
         let sent = sender.blocking_send(Ok(Some(Bytes::copy_from_slice(chunk))));
