@@ -88,6 +88,10 @@ impl Watch {
         let Some(dump) = Content::of_dump(persistence) else {
             return Ok(false);
         };
+        // A start cannot load it from there, and would exit.
+        if persistence.is_inside(data_dir)? {
+            return Ok(false);
+        }
         let (mut record, now) = (
             Record::resume(persistence, data_dir)?,
             describe(dump_file(persistence)),

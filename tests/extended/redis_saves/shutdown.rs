@@ -131,6 +131,21 @@ fn nosave_prefers_only_a_dump_that_was_put_there_before() {
 }
 
 #[test]
+fn nosave_beside_a_dump_in_the_data_directory_leaves_a_node_that_starts() {
+    let mut volume = Volume::new(&[]);
+    let dir = volume.path("").to_str().unwrap().to_owned();
+    volume.variables.push(("RAFTLINE_NODE__DATA_DIR", dir));
+    let mut node = volume.start(&raftline());
+    node.run("SET k saved");
+    node.run("SAVE");
+    let backup = volume.backup();
+    node.run("SET k unsaved");
+    volume.restore(&backup);
+    shut_down(&mut node, "NOSAVE");
+    assert_eq!(volume.start(&raftline()).value(), "unsaved");
+}
+
+#[test]
 fn when_the_client_returns_the_dump_has_every_acknowledged_write() {
     let volume = Volume::new(&[]);
     let mut node = volume.start(&raftline());
