@@ -82,6 +82,10 @@ fn has_unshared_syntax(entry: Entry, argv: &Argv) -> bool {
         "SET" => has(3, "IFREV") || has(3, "LEASE"),
         "XADD" => has(2, "IDMP") || has(2, "IDMPAUTO"),
         "XREADGROUP" => has(1, "CLAIM"),
+        "ZINTER" | "ZINTERSTORE" | "ZUNION" | "ZUNIONSTORE" => has(2, "AGGREGATE") && has(2, "COUNT"),
+        "GEOSEARCH" | "GEOSEARCHSTORE" => has(2, "BYPOLYGON"),
+        "ZSCAN" => has(3, "NOSCORES"),
+        "BGSAVE" => has(1, "CANCEL"),
         "INCRBYFLOAT" => argv.get(2).is_some_and(is_hexadecimal),
         _ => false,
     }
