@@ -8,9 +8,10 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use indicatif::HumanCount;
 
+use super::Arguments;
 use super::bullmq::Queue;
 use crate::base::words::counted;
-use crate::cmd::transfer::record::quoted;
+use crate::cmd::transfer::record::{quoted, unix_ms};
 use crate::kv::{Deleted, DeletedKey, IdRole, Namesakes, ReusedIds};
 
 /// How many counters and keys are named, except in a dry run.
@@ -37,6 +38,8 @@ pub(super) struct Ids {
     pub(super) stated: Option<IdUse>,
     guess: ReusedIds,
     namesakes: Namesakes,
+    /// Whether this undo leaves a counter to a later `--merge`.
+    needs_merge: bool,
     /// The quoted names of the counters that have started again.
     pub(super) counters: Vec<String>,
     /// Those of the keys whose result depends on `--ids`.
@@ -44,16 +47,20 @@ pub(super) struct Ids {
 }
 
 impl Ids {
-    pub(super) fn of(deleted: &Deleted, stated: Option<IdUse>) -> Ids {
+    pub(super) fn of(deleted: &Deleted, stated: Option<IdUse>, arguments: &Arguments) -> Ids {
         let guess = ReusedIds::of(deleted);
         let is_queue = |db, key: &[u8]| Queue::of(deleted, db, &Bytes::copy_from_slice(key)).is_some();
         let name = |(key, field): (&[u8], &[u8])| match field {
             [] => quoted(key),
             _ => format!("{} in {}", quoted(field), quoted(key)),
         };
+        let namesakes = Namesakes::of(deleted, &guess, is_queue);
+        let needs_merge =
+            (namesakes.behind(deleted, unix_ms())).any(|(db, name)| arguments.selects(*db, name));
         Ids {
             stated,
-            namesakes: Namesakes::of(deleted, &guess, is_queue),
+            namesakes,
+            needs_merge,
             guess,
             counters: Namesakes::counters(deleted).into_iter().map(name).collect(),
             doubtful: Vec::new(),
@@ -79,7 +86,7 @@ impl Ids {
             Some(IdUse::Kept) => role = IdRole::default(),
             Some(IdUse::Reused) => role.extend(apart),
             // The merge that must follow could not take it back from a newer record.
-            None => role.awaits_counter |= apart.has_collision() && self.namesakes.is_behind(),
+            None => role.awaits_counter |= apart.has_collision() && self.needs_merge,
         }
         role
     }

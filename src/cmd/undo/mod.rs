@@ -34,6 +34,7 @@ use super::shell::ask;
 use super::transfer::extract::Destination;
 use super::transfer::tally::keys;
 use super::{Failure, NodeArguments, positive_duration, tell};
+use crate::kv::DbIndex;
 
 const NOT_RESTORED: &str = "nothing was restored";
 const STOPPED: &str = "the undo stopped; run it again";
@@ -101,6 +102,13 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
+    /// Whether `--prefix` and `--from-db` include this key.
+    fn selects(&self, db: DbIndex, key: &[u8]) -> bool {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        key.starts_with(prefix.as_encoded_bytes())
+            && self.from_db.is_none_or(|only| only == u32::from(db.get()))
+    }
+
     fn names_last(&self) -> bool {
         self.ids.iter().any(|id| matches!(id, Id::Last))
     }

@@ -67,7 +67,7 @@ impl<'a> Triage<'a> {
         let mut triage = Triage {
             extract: Extract::new(arguments.into_db.is_none().then(|| deleted.marker()))?,
             groups: BTreeMap::new(),
-            ids: Ids::of(deleted, id_use),
+            ids: Ids::of(deleted, id_use, arguments),
             arguments,
             chunks: Vec::new(),
             role: None,
@@ -85,10 +85,7 @@ impl<'a> Triage<'a> {
             return Ok(());
         };
         let db = u32::from(key.db.get());
-        let prefix = arguments.prefix.as_deref().unwrap_or_default();
-        if !chunk.key.starts_with(prefix.as_encoded_bytes())
-            || arguments.from_db.is_some_and(|only| only != db)
-        {
+        if !arguments.selects(key.db, &chunk.key) {
             return Ok(());
         }
         self.groups

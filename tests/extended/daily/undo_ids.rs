@@ -1,7 +1,10 @@
 //! `raftline undo` when a counter has started again, and a name may stand for two records.
 
+use std::time::Duration;
+
 use support::client::Reply;
 use support::cluster::Cluster;
+use support::wait::let_pass;
 
 use super::undo_conflicts::after;
 use super::{expect, run, shell};
@@ -65,6 +68,20 @@ fn the_printed_commands_keep_records_apart() {
     expect(&cluster, "raftline cli --db 1 HGET user:1 name", 0, &["ada"]);
     expect(&cluster, "raftline undo last --yes --merge --ids kept", 0, &[]);
     assert!(is_merged(&cluster));
+}
+
+/// As on 0.1.6.
+#[test]
+fn a_counter_that_is_not_restored_holds_no_key_back() {
+    let since = "SET user:1 old; SADD user:1:roles root; FLUSHDB; INCR rate; SET user:1 new";
+    for (counter, option) in [("SET rate 7", "--prefix user:"), ("SET rate 7 PX 1500", "")] {
+        let cluster = after(&format!("{counter}; {since}"));
+        if option.is_empty() {
+            let_pass(Duration::from_millis(1600));
+        }
+        expect(&cluster, &format!("raftline undo last --yes {option}"), 0, &[]);
+        assert_eq!(cluster.call(1, "EXISTS user:1:roles"), Reply::Integer(1));
+    }
 }
 
 #[test]

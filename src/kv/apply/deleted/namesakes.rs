@@ -21,8 +21,8 @@ use crate::kv::{DbIndex, ValueType};
 pub(crate) struct Namesakes {
     /// The keys with counters that have started again.
     counters: BTreeSet<Name>,
-    /// One of those has yet to be merged.
-    is_behind: bool,
+    /// Those of them that have yet to be merged.
+    behind: BTreeSet<Name>,
     /// The counters that are no records, although they may look so: the only one, or those that the guess has found.
     sources: BTreeSet<Name>,
     /// Their names up to a number, which is then no ID, as in `tenant:5:next`.
@@ -47,7 +47,9 @@ impl Namesakes {
         for (counter @ (db, name), field) in deleted.ids.counters() {
             let is_behind =
                 |key: DeletedKey<'_>| key.fate() == Fate::Mergeable && !key.trace.has_merged(field);
-            all.is_behind |= deleted.key_in(*db, name).is_some_and(is_behind);
+            if deleted.key_in(*db, name).is_some_and(is_behind) {
+                all.behind.insert(counter.clone());
+            }
             all.counters.insert(counter.clone());
         }
         let sources = if all.counters.len() == 1 {
@@ -142,9 +144,15 @@ impl Namesakes {
         all
     }
 
-    /// Whether a counter has yet to be merged.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.is_behind
+    /// The counters that have yet to be merged, except those that have expired by this time.
+    pub(crate) fn behind<'a>(&'a self, deleted: &'a Deleted, unix_ms: u64) -> impl Iterator<Item = &'a Name> {
+        let time_ms = unix_ms.saturating_add_signed(deleted.current.clock_offset_ms().saturating_neg());
+        let lives = move |key: DeletedKey<'_>| {
+            !key.deleted.is_expired(time_ms) && key.trace.expires_at_ms.is_none_or(|at| at > unix_ms)
+        };
+        self.behind
+            .iter()
+            .filter(move |(db, name)| deleted.key_in(*db, name).is_some_and(lives))
     }
 
     /// What it means for a deleted key if each namesake is another record.
@@ -161,7 +169,7 @@ impl Namesakes {
         let (number, namespace) = (self.id_in(key.db, name), namespace_of(name));
         let is_beside = self.namespaces.contains(&named(namespace));
         role.is_counter = number.is_none() && self.counters.contains(&named(name));
-        role.awaits_counter = self.is_behind && is_beside;
+        role.awaits_counter = !self.behind.is_empty() && is_beside;
         role.collides = !key.trace.is_undone
             && (stems(name).any(|stem| self.stems.contains(&named(stem)))
                 || key.trace.is_rewritten && self.references.contains_key(&named(last_word(name))));
