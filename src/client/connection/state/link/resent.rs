@@ -133,7 +133,7 @@ impl Resent {
 pub(crate) fn in_doubt(doubt: Doubt, class: Class) -> Error {
     let cause = match doubt {
         Doubt::ShortJournal => "the leader's journal does not reach back to it",
-        Doubt::LargeReply => "its reply was too large to keep",
+        Doubt::LargeReply => "its reply was too large or too costly to keep",
         Doubt::Rejected => "a leader has rejected it, or the write that followed it",
         Doubt::Administration => "the journal does not record such a request",
     };
