@@ -147,7 +147,11 @@ pub async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     ends: Ends,
     shutdown: CancellationToken,
 ) {
-    client::serve_stream(service, stream, send_queue, None, ends, Instant::now(), shutdown).await;
+    let hooks = client::StreamHooks {
+        send_queue,
+        ..Default::default()
+    };
+    client::serve_stream(service, stream, hooks, ends, Instant::now(), shutdown).await;
 }
 
 /// The first part of a graceful stop, in which a leader transfers its leadership while it still serves.

@@ -28,8 +28,8 @@ pub use system::disable_huge_pages;
 pub(crate) use system::{
     Descendants, Poller, ResidentMemory, abstract_socket_address, allocate_from_file, available_memory_bytes,
     drop_cache, exit_with_parent, has_hung_up, is_on_disk, is_open_for_writing, limit_tcp_output,
-    lower_thread_priority, machine_memory_bytes, memory_usage, open_files, own_executable, reopen_direct,
-    set_process_name, time_with_suspend, unacknowledged_bytes, unsent_bytes,
+    lower_thread_priority, machine_memory_bytes, memory_usage, open_files, own_executable, reaction_time,
+    reopen_direct, set_process_name, time_with_suspend, unacknowledged_bytes, unsent_bytes,
 };
 
 /// The memory of a container or a machine, for all of its processes, in bytes.

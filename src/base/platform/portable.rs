@@ -190,6 +190,10 @@ pub(crate) fn unsent_bytes(_: &impl AsFd) -> Option<u64> {
     None
 }
 
+pub(crate) fn reaction_time(_: &impl AsFd) -> Option<Duration> {
+    None
+}
+
 /// May miss a close that follows unread input.
 pub(crate) fn has_hung_up(socket: &impl AsFd) -> bool {
     match recv(socket, &mut [0u8; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {

@@ -101,7 +101,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 continue;
             }
             if cx.contact.wants_check() {
-                Box::pin(check_suspect(cx, &mut self.writer.socket.stream)).await;
+                Box::pin(check_suspect(cx, &mut self.writer.socket)).await;
                 continue;
             }
             if cx.input.has_deferred() && self.gate.prepare(cx).await {
@@ -265,8 +265,8 @@ fn reject_incomplete(cx: &mut Context<'_>, error: Error) {
 }
 
 /// Decides on the writes that may have waited through an absence of the node.
-async fn check_suspect<S: AsyncRead + Unpin>(cx: &mut Context<'_>, stream: &mut ReadAhead<'_, S>) {
-    if cx.contact.has_ended || check::has_closed(cx, stream).await {
+async fn check_suspect<S: AsyncRead + Unpin>(cx: &mut Context<'_>, socket: &mut Socket<'_, S>) {
+    if cx.contact.has_ended || check::has_closed(cx, socket).await {
         submit::on_closed(cx);
         check::decide_on_closed(cx).await;
     }

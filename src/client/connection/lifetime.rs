@@ -33,8 +33,8 @@ pub(super) async fn serve_client<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> io::Result<()> {
     let access = Access::new(Arc::clone(&service.users));
     let session = Session::new(Arc::clone(client), access, service.options.read_mode);
-    let set_waiting = transport.set_waiting();
-    let socket = Socket::new(transport, &service.budget, Transport::send_queue, set_waiting);
+    let hooks = transport.hooks();
+    let socket = Socket::new(transport, &service.budget, hooks);
     let mut connection = Connection::new(service, socket, session, opened_after);
     let run = async {
         if let Some(link) = link {

@@ -36,9 +36,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::service::Service;
-use crate::net::SendQueue;
 use event_loop::Greeted;
 use lifetime::serve_client;
+pub(crate) use state::StreamHooks;
 use state::link::Transport;
 
 /// The addresses of a connection, for display.
@@ -58,8 +58,7 @@ where
     serve_stream(
         service,
         stream,
-        |_| SendQueue::default(),
-        None,
+        StreamHooks::default(),
         ends,
         Instant::now(),
         shutdown,
@@ -67,14 +66,12 @@ where
     .await;
 }
 
-/// Like [`serve_connection`], for a stream that can tell how much of its output has arrived. `set_waiting`
-/// is told when the client starts and stops to use blocking commands. `queued_since` is the earliest time at which the
+/// Like [`serve_connection`], for a stream with hooks into the kernel. `queued_since` is the earliest time at which the
 /// connection may have been waiting to be accepted, apart from a pause of the process.
 pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     service: Arc<Service>,
     mut stream: S,
-    send_queue: fn(&S) -> SendQueue,
-    set_waiting: Option<fn(&S, bool)>,
+    hooks: StreamHooks<S>,
     ends: Ends,
     queued_since: Instant,
     shutdown: CancellationToken,
@@ -88,8 +85,7 @@ pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     let opened_after = service.pauses.running_before(queued_since);
     let transport = Transport::Direct {
         stream: &mut stream,
-        send_queue,
-        set_waiting,
+        hooks: &hooks,
     };
     let client = registered.client();
     let Err(error) = serve_client(
@@ -111,7 +107,9 @@ pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
         Ok(Greeted(input)) => {
             service.clients.remove(client);
             // A link that is closed by mistake is resumed, so a dead host may be found early.
-            set_waiting.inspect(|set_waiting| set_waiting(&stream, true));
+            hooks
+                .set_waiting
+                .inspect(|set_waiting| set_waiting(&stream, true));
             let served = link::serve_proxy(
                 &service,
                 (&mut stream, input),

@@ -25,7 +25,7 @@ use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::timeout;
 
-use super::SendQueue;
+use super::StreamHooks;
 use super::event_loop::Connection;
 use super::state::{SHRINK_AFTER, Session, Socket};
 use crate::client::acl::auth::Access;
@@ -507,7 +507,7 @@ async fn idle_connections_keep_no_buffers() {
     let access = Access::new(Arc::clone(&service.users));
     let session = Session::new(Arc::clone(registered.client()), access, mode);
     let (mut client, server) = tokio::io::duplex(1 << 20);
-    let socket = Socket::new(server, &service.budget, |_| SendQueue::default(), None);
+    let socket = Socket::new(server, &service.budget, StreamHooks::default());
     let mut connection = Connection::new(service, socket, session, tokio::time::Instant::now());
     let request = format!("ECHO {}\n", "x".repeat(1000));
     client.write_all(request.repeat(500).as_bytes()).await.unwrap();

@@ -24,9 +24,10 @@ use crate::net::{
 };
 
 use crate::base::limits::ALLOWANCE_BYTES;
+use crate::base::platform::reaction_time;
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
-use crate::client::{Ends, KEEPALIVE, finish_serving, serve_stream};
+use crate::client::{Ends, KEEPALIVE, StreamHooks, finish_serving, serve_stream};
 use backlog::Backlog;
 use memory::Admission;
 use threads::Threads;
@@ -173,23 +174,21 @@ async fn set_up(
         () = shutdown.cancelled() => None,
     };
     secured.map(|stream| {
-        let send_queue: fn(&Stream) -> SendQueue = match path {
-            // A write either reaches the client's buffer or fails.
-            Some(_) => |_| SendQueue::default(),
-            None => |stream| SendQueue::of(stream.socket()),
+        let mut hooks = StreamHooks::<Stream> {
+            set_waiting: spares_idle.then_some(set_waiting),
+            ..StreamHooks::default()
         };
+        if path.is_some() {
+            // On a Unix socket, a write either reaches the other side's buffer or fails.
+            hooks.reaction_time = |_| Some(Duration::ZERO);
+        } else {
+            hooks.send_queue = |stream| SendQueue::of(stream.socket());
+            hooks.reaction_time = |stream| reaction_time(stream.socket());
+        }
         if spares_idle {
             set_waiting(&stream, false);
         }
-        serve_stream(
-            service,
-            stream,
-            send_queue,
-            spares_idle.then_some(set_waiting),
-            ends,
-            queued_since,
-            shutdown,
-        )
+        serve_stream(service, stream, hooks, ends, queued_since, shutdown)
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::ffi::c_int;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 use std::time::Duration;
@@ -50,6 +50,30 @@ pub(crate) fn unsent_bytes(socket: &impl AsFd) -> Option<u64> {
     // SAFETY: on a TCP socket, SIOCOUTQNSD writes one `int` and has no other effect.
     let bytes = unsafe { ioctl(socket, Getter::<SIOCOUTQNSD, c_int>::new()) };
     bytes.ok()?.try_into().ok()
+}
+
+/// How long a TCP peer can take to send more after a segment: our delay of the acknowledgement, and a round trip.
+#[allow(unsafe_code)]
+pub(crate) fn reaction_time(socket: &impl AsFd) -> Option<Duration> {
+    let (fd, mut bytes) = (
+        socket.as_fd().as_raw_fd(),
+        size_of::<libc::tcp_info>() as libc::socklen_t,
+    );
+    // SAFETY: the struct has only integers, so zeros are valid. The kernel writes at most `bytes` of it.
+    let info = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        let result = libc::getsockopt(
+            fd,
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            (&raw mut info).cast(),
+            &raw mut bytes,
+        );
+        (result == 0 && info.tcpi_rtt > 0).then_some(info)?
+    };
+    // The round trip is bounded as for a retransmission (RFC 6298).
+    let micros = u64::from(info.tcpi_ato) + u64::from(info.tcpi_rtt) + 4 * u64::from(info.tcpi_rttvar);
+    Some(Duration::from_micros(micros))
 }
 
 /// Whether the other side has closed the connection. Consumes no input.

@@ -2,6 +2,7 @@
 //!
 //! A close can be behind the rest of a long pipeline, most of which is still in the client's kernel. After a lost
 //! network, it follows the first retransmitted segment by a round trip. So the connection reads ahead for a moment.
+//! Clients that still wait pay for that, and some time out after 100 ms, so it lasts only as long as the socket needs.
 
 use std::time::Duration;
 
@@ -11,14 +12,18 @@ use tokio::time::Instant;
 
 use crate::client::commands::administration::Administration;
 use crate::client::commands::{Action, Local};
-use crate::client::connection::state::{Check, Context, LaterWrites, Phase, ReadAhead, Request};
+use crate::client::connection::state::{Check, Context, LaterWrites, Phase, Request, Socket};
 use crate::client::protocol::codec::Protocol;
+use crate::client::service::Service;
 use crate::kv::{Code, Error, Reply};
 use crate::node::{Outcome, Presence, Stamp, Task, Tasks, abandoned_write};
 
-/// How long it waits for the close or a further chunk of input, and when it starts no further wait.
+/// The longest wait for the close or a further chunk of input, and when it starts no further wait.
 const WAIT: Duration = Duration::from_millis(200);
 const WAITS_MAX: Duration = Duration::from_millis(800);
+
+/// Two ticks of the coarsest timer in Linux, which sends the delayed acknowledgement.
+const TIMER_SLACK: Duration = Duration::from_millis(20);
 
 /// Whether the request must wait for [`has_closed`]. Rejects a write whose client is known to have given up.
 #[cold]
@@ -64,22 +69,36 @@ fn may_write(action: &Action) -> bool {
 /// Whether the client has closed. If so, [`decide_on_closed`] must follow.
 pub(crate) async fn has_closed<S: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
-    stream: &mut ReadAhead<'_, S>,
+    socket: &mut Socket<'_, S>,
 ) -> bool {
     // The write then waits in the node anyway, and its error must not be late.
     let is_cut_off = cx.service.node.published().presence() == Presence::CutOff;
-    let wait = if is_cut_off { Duration::ZERO } else { WAIT };
-    let (pauses, start) = (&cx.service.pauses, Instant::now());
-    while pauses.elapsed(start) < WAITS_MAX
-        && let Some(has_ended) = pauses.timeout(wait, stream.look_for_end()).await
-    {
-        if has_ended {
-            return true;
-        }
+    if finds_end(cx.service, socket, if is_cut_off { Duration::ZERO } else { WAIT }).await {
+        return true;
     }
     match &mut cx.contact.suspicion {
         Some(suspicion) if is_cut_off => suspicion.check = Check::LeftToNode,
         suspicion => *suspicion = None,
+    }
+    false
+}
+
+/// Reads ahead while input keeps arriving, and returns whether it ends.
+async fn finds_end<S: AsyncRead + Unpin>(
+    service: &Service,
+    socket: &mut Socket<'_, S>,
+    longest: Duration,
+) -> bool {
+    let (pauses, start) = (&service.pauses, Instant::now());
+    let mut wait = socket
+        .reaction_time()
+        .map_or(longest, |time| longest.min(time + TIMER_SLACK));
+    while pauses.elapsed(start) < WAITS_MAX {
+        match pauses.timeout(wait, socket.stream.look_for_end()).await {
+            Some(true) => return true,
+            None if wait == longest || !socket.stream.has_input() => break,
+            _ => wait = longest,
+        }
     }
     false
 }
@@ -100,5 +119,50 @@ pub(crate) async fn decide_on_closed(cx: &mut Context<'_>) {
     let outcome = inbox.recv().await.map(|answer| answer.outcome);
     if !matches!(outcome, Some(Outcome::Reply(Reply::Integer(0)))) {
         cx.contact.later_writes = LaterWrites::Abandoned;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::client::testing::fake::Fake;
+    use crate::client::{Options, StreamHooks};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_a_close_follows_the_socket_unless_more_input_arrives() {
+        let fake = Fake::start(Options::default(), Duration::ZERO);
+        let near: fn(&_) -> _ = |_| Some(Duration::from_millis(40));
+        let far: fn(&_) -> _ = |_| Some(Duration::from_secs(5));
+        let unknown: fn(&_) -> _ = |_| None;
+        // The client sends this at once, and closes after so many milliseconds.
+        for (reaction_time, input, close_ms, expected) in [
+            (near, "", 50, (true, 50)),
+            (near, "", 150, (false, 60)),
+            (near, "more", 150, (true, 150)),
+            (far, "", 150, (true, 150)),
+            (far, "", 250, (false, 200)),
+            (unknown, "", 150, (true, 150)),
+        ] {
+            let (mut client, server) = duplex(64);
+            let hooks = StreamHooks {
+                reaction_time,
+                ..StreamHooks::default()
+            };
+            let (mut socket, start) = (Socket::new(server, &fake.service.budget, hooks), Instant::now());
+            socket.stream.set_enabled(true);
+            tokio::spawn(async move {
+                client.write_all(input.as_bytes()).await.unwrap();
+                sleep(Duration::from_millis(close_ms)).await;
+            });
+            let has_ended = finds_end(&fake.service, &mut socket, WAIT).await;
+            assert_eq!(
+                (has_ended, start.elapsed().as_millis()),
+                expected,
+                "{input} {close_ms}"
+            );
+        }
     }
 }

@@ -67,6 +67,7 @@ pub(super) use redirection::Routed;
 pub(super) use request::Request;
 pub(super) use session::{Session, linearizable};
 pub(super) use socket::Socket;
+pub(crate) use socket::StreamHooks;
 pub(super) use subscriber::Subscriber;
 pub(super) use trace::{Trace, packs_elements};
 pub(super) use tracking::Tracking;

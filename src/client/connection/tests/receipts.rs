@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{fake, read_line};
 use crate::client::Ends;
-use crate::client::connection::serve_stream;
+use crate::client::connection::{StreamHooks, serve_stream};
 use crate::client::testing::fake::Fake;
 use crate::net::SendQueue;
 
@@ -42,8 +42,10 @@ async fn pop_with(fake: &Fake, send_queue: fn(&DuplexStream) -> SendQueue) -> Du
     tokio::spawn(serve_stream(
         service,
         server,
-        send_queue,
-        None,
+        StreamHooks {
+            send_queue,
+            ..StreamHooks::default()
+        },
         ends,
         tokio::time::Instant::now(),
         shutdown,

@@ -218,7 +218,7 @@ async fn requests_that_never_reach_the_node_leave_no_keys_behind() {
         .register(String::new(), String::new(), ReadMode::Quorum, killer);
     let access = Access::new(Arc::clone(&fake.service.users));
     let session = Session::new(Arc::clone(registered.client()), access, ReadMode::Quorum);
-    let socket = Socket::new(server, &fake.service.budget, |_| SendQueue::default(), None);
+    let socket = Socket::new(server, &fake.service.budget, StreamHooks::default());
     let mut connection = Connection::new(&fake.service, socket, session, tokio::time::Instant::now());
     let requests = "CLIENT TRACKING ON\nEXEC\nMULTI\nEXEC\nMULTI\nGET a\nGET\nMGET b c\n";
     client.write_all(requests.as_bytes()).await.unwrap();

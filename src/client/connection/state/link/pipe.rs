@@ -11,6 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::base::lock;
+use crate::client::connection::state::socket::StreamHooks;
 use crate::net::SendQueue;
 use crate::wire::link::{Frame, Report, ToNode, ToProxy, WINDOW_BYTES};
 
@@ -165,42 +166,32 @@ impl Buffers {
 pub(crate) enum Transport<'a, S> {
     Direct {
         stream: &'a mut S,
-        send_queue: fn(&S) -> SendQueue,
-        set_waiting: Option<fn(&S, bool)>,
+        hooks: &'a StreamHooks<S>,
     },
     Linked(Pipe),
 }
 
 impl<S> Transport<'_, S> {
-    pub(crate) fn send_queue(&self) -> SendQueue {
-        match self {
-            Transport::Direct {
-                stream, send_queue, ..
-            } => send_queue(stream),
-            Transport::Linked(pipe) => pipe.lock().send_queue(),
-        }
-    }
-
-    /// The function that tells the stream whether its client uses blocking commands, if it needs to know.
-    pub(crate) fn set_waiting(&self) -> Option<fn(&Self, bool)> {
-        let set = |transport: &Self, is_waiting| {
-            if let Transport::Direct {
-                stream,
-                set_waiting: Some(set),
-                ..
-            } = transport
+    pub(crate) fn hooks(&self) -> StreamHooks<Self> {
+        let set_waiting = |transport: &Self, is_waiting| {
+            if let Transport::Direct { stream, hooks } = transport
+                && let Some(set) = hooks.set_waiting
             {
                 set(stream, is_waiting);
             }
         };
-        matches!(
-            self,
-            Transport::Direct {
-                set_waiting: Some(_),
-                ..
-            }
-        )
-        .then_some(set)
+        StreamHooks {
+            send_queue: |transport| match transport {
+                Transport::Direct { stream, hooks } => (hooks.send_queue)(stream),
+                Transport::Linked(pipe) => pipe.lock().send_queue(),
+            },
+            set_waiting: matches!(self, Transport::Direct { hooks, .. } if hooks.set_waiting.is_some())
+                .then_some(set_waiting),
+            reaction_time: |transport| match transport {
+                Transport::Direct { stream, hooks } => (hooks.reaction_time)(stream),
+                Transport::Linked(_) => None,
+            },
+        }
     }
 }
 
