@@ -2,7 +2,7 @@
 //!
 //! A trial on a copy gives the exact figure. For a write that is too large for that, a count of its arguments favours
 //! the write: a command that does not state what it adds is taken to free all of its keys, and zeros, copies and
-//! results count nothing. Only an element that such a request repeats counts too much.
+//! results count nothing. A repeated element counts once, unless there are too many arguments to look them up.
 //!
 //! The result only decides what is proposed, so it may change between releases without a feature level.
 
@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use crate::kv::ops::WriteOp;
 use crate::kv::ops::flags::{ADDS_NO_DATA, KEEPS_DATA};
+use crate::kv::ops::tally::Tally;
 use crate::kv::{Db, DbIndex, Mutation, STEPS_MAX, Scope, TrialBudget};
 
 /// A trial may process a request of up to this size, which takes about as long as encoding its entry.
@@ -21,6 +22,7 @@ const TRIED_MAX_BYTES: usize = 32 << 20;
 #[derive(Default)]
 struct Changes {
     keys: BTreeMap<(DbIndex, Bytes), i64>,
+    tally: Tally,
     arguments: usize,
 }
 
@@ -38,11 +40,12 @@ impl Changes {
         if !may_look_up && scope.keys().nth(1).is_some() {
             return None;
         }
+        self.tally.select(db.index(), first);
         if op.has(ADDS_NO_DATA) {
             scope.keys().for_each(|key| self.replace(db, key, 0));
         } else if may_look_up && op.is_noop(db) {
             // It stores nothing, as with `NX`.
-        } else if let Some(bytes) = may_look_up.then(|| op.added_bytes(db)).flatten() {
+        } else if let Some(bytes) = may_look_up.then(|| op.added_bytes(db, &mut self.tally)).flatten() {
             *self.keys.entry((db.index(), first.clone())).or_default() += bytes;
         } else if let Scope::Pairs(pairs) = scope {
             (pairs.iter()).for_each(|(key, value)| self.replace(db, key, key.len() + value.len()));
@@ -112,6 +115,11 @@ mod tests {
             ("ZADD z XX 2 aa 2 bbb", 0),
             ("HSET h f 1 g 123456", 4),
             ("XADD x 2-1 f 123", 3),
+            ("SADD s bbb bbb; SADD s bbb; SADD n bbb", 6),
+            ("ZADD z 1 bbb 2 bbb; ZADD z 3 bbb", 11),
+            ("HSET h g 123456 g 12345; HSET h g 1", 2),
+            ("SETRANGE k 4 123; SETRANGE k 4 123", 3),
+            ("XADD x MAXLEN 2 * f 12345; XADD x MAXLEN 2 * f 12345", 5),
             ("COPY l n", 0),
             ("DEL k; RPUSH l 1234567", 2),
             ("SADD n 123456; DEL n", 0),

@@ -125,11 +125,11 @@ fn set<A: Parsed>(args: &Args<'_>, counts: bool) -> Result<A, Error> {
 }
 
 impl WriteOp for HashSet {
-    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+    fn added_bytes(&self, db: Db<'_>, tally: &mut Tally) -> Option<i64> {
         let hash = db.collection::<Hashes>(&self.key).ok()?;
         let added = self.pairs.iter().map(|(field, value)| match hash.get(field) {
-            Some(old) => value.len() as i64 - old.len() as i64,
-            None => (field.len() + value.len()) as i64,
+            Some(old) => tally.count(field, value.len() as i64 - old.len() as i64),
+            None => tally.count(field, (field.len() + value.len()) as i64),
         });
         Some(added.sum())
     }

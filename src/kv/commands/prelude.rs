@@ -10,6 +10,7 @@ pub(super) use crate::kv::keyspace::notify::EventClass;
 pub(super) use crate::kv::keyspace::{Lifetime, Record, string_of, value_or_nil};
 pub(super) use crate::kv::ops::declare::operations;
 pub(super) use crate::kv::ops::flags::*;
+pub(super) use crate::kv::ops::tally::Tally;
 pub(super) use crate::kv::ops::{Caller, Cost, Operation, ReadOp, Source, WriteOp};
 pub(super) use crate::kv::reply::{integer, wrong_type};
 pub(super) use crate::kv::{

@@ -125,10 +125,10 @@ operations! {
 }
 
 impl WriteOp for SetAdd {
-    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+    fn added_bytes(&self, db: Db<'_>, tally: &mut Tally) -> Option<i64> {
         let set = db.collection::<Sets>(&self.key).ok()?;
         let new = self.members.iter().filter(|member| set.get(member).is_none());
-        Some(new.map(|member| member.len() as i64).sum())
+        Some(new.map(|member| tally.count(member, member.len() as i64)).sum())
     }
 
     fn is_noop(&self, db: Db<'_>) -> bool {

@@ -15,6 +15,7 @@ pub(super) mod scope;
 pub(super) mod script;
 mod slots;
 pub(super) mod statement;
+pub(super) mod tally;
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::line::Line;
 use crate::kv::ops::flags::{ADDS_NO_DATA, CREATES_SECOND_KEY, KEEPS_DATA, MOVES, OpFlags};
+use crate::kv::ops::tally::Tally;
 use crate::kv::{
     Blocking, Budget, Db, DbMut, Error, FeatureLevel, Malformed, Mutation, Read, Reply, Scope, SizeLimits,
     User,
@@ -99,7 +101,7 @@ pub(crate) trait WriteOp: Operation + Any {
 
     /// For a write that keeps the rest of its key: the length of the strings that it adds, less those that it replaces.
     /// It takes about one lookup for each argument. See `apply::carried`.
-    fn added_bytes(&self, _: Db<'_>) -> Option<i64> {
+    fn added_bytes(&self, _: Db<'_>, _: &mut Tally) -> Option<i64> {
         None
     }
 

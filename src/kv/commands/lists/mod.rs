@@ -88,7 +88,7 @@ fn push<A: Parsed>(args: &Args<'_>, end: End, if_present: bool) -> Result<A, Err
 }
 
 impl WriteOp for ListPush {
-    fn added_bytes(&self, _: Db<'_>) -> Option<i64> {
+    fn added_bytes(&self, _: Db<'_>, _: &mut Tally) -> Option<i64> {
         Some(self.elements.string_bytes() as i64)
     }
 

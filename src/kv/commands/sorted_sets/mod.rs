@@ -166,11 +166,14 @@ fn pay(member: &[u8], budget: &mut Budget) -> Result<(), Error> {
 }
 
 impl WriteOp for SortedAdd {
-    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+    fn added_bytes(&self, db: Db<'_>, tally: &mut Tally) -> Option<i64> {
         let set = db.collection::<SortedSets>(&self.key).ok()?;
         let new = (self.members.iter())
             .filter(|(member, score)| set.score(member).is_none() && self.only.allow(None, *score));
-        Some(new.map(|(member, _)| (member.len() + Score::BYTES) as i64).sum())
+        Some(
+            new.map(|(member, _)| tally.count(member, (member.len() + Score::BYTES) as i64))
+                .sum(),
+        )
     }
 
     fn is_noop(&self, db: Db<'_>) -> bool {

@@ -153,9 +153,13 @@ fn trim_reach(db: Db<'_>, key: &[u8], trim: &Trim, added: usize) -> Option<u64> 
 }
 
 impl WriteOp for StreamAdd {
-    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+    fn added_bytes(&self, db: Db<'_>, tally: &mut Tally) -> Option<i64> {
         let values = self.fields.iter().map(|(_, value)| value.len() as i64);
-        (self.trim.is_none() || self.reach_in(db, true) == Some(0)).then(|| values.sum())
+        match self.trim {
+            None => Some(values.sum()),
+            // It may trim the entries that its request has added before.
+            Some(_) => (self.reach_in(db, true) == Some(0)).then(|| tally.count(b"", values.sum())),
+        }
     }
 
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {

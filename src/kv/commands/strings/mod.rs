@@ -525,7 +525,7 @@ impl WriteOp for MultiSetIfAbsent {
 }
 
 impl WriteOp for Append {
-    fn added_bytes(&self, _: Db<'_>) -> Option<i64> {
+    fn added_bytes(&self, _: Db<'_>, _: &mut Tally) -> Option<i64> {
         Some(self.value.len() as i64)
     }
 
@@ -563,9 +563,11 @@ fn set_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for SetRange {
-    fn added_bytes(&self, db: Db<'_>) -> Option<i64> {
+    fn added_bytes(&self, db: Db<'_>, tally: &mut Tally) -> Option<i64> {
         let overwritten = (db.length(&self.key) as u64).saturating_sub(self.offset);
-        Some((self.value.len() as u64).saturating_sub(overwritten) as i64)
+        let bytes = (self.value.len() as u64).saturating_sub(overwritten);
+        // Ranges can overlap, so only the last counts.
+        Some(tally.count(b"", bytes as i64))
     }
 
     fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
