@@ -42,6 +42,8 @@ const PARSER_LIMITS: [&str; 7] = [
     "Client attributes cannot be longer",
 ];
 
+const FIELD_OPTIONS: &str = "EX EXAT FNX FXX GT KEEPTTL LT NX PERSIST PX PXAT XX";
+
 /// A queued command whose part of the reply to EXEC is an error. It never reaches the log.
 #[derive(Debug)]
 pub(crate) struct Invalid {
@@ -83,6 +85,11 @@ fn has_unshared_syntax(entry: Entry, argv: &Argv) -> bool {
         "XADD" => has(2, "IDMP") || has(2, "IDMPAUTO"),
         "XREADGROUP" => has(1, "CLAIM"),
         "ZINTER" | "ZINTERSTORE" | "ZUNION" | "ZUNIONSTORE" => has(2, "AGGREGATE") && has(2, "COUNT"),
+        // Redis 8 also takes the options after the fields.
+        "HEXPIRE" | "HEXPIREAT" | "HGETEX" | "HPEXPIRE" | "HPEXPIREAT" | "HSETEX" => {
+            let fields = (2..argv.len()).find(|at| argv.is(*at, "FIELDS"));
+            fields.is_some_and(|at| FIELD_OPTIONS.split(' ').any(|option| has(at, option)))
+        }
         "GEOSEARCH" | "GEOSEARCHSTORE" => has(2, "BYPOLYGON"),
         "ZSCAN" => has(3, "NOSCORES"),
         "BGSAVE" => has(1, "CANCEL"),
