@@ -28,9 +28,18 @@ pub use system::disable_huge_pages;
 pub(crate) use system::{
     Descendants, Poller, ResidentMemory, abstract_socket_address, allocate_from_file, available_memory_bytes,
     drop_cache, exit_with_parent, has_hung_up, is_on_disk, is_open_for_writing, limit_tcp_output,
-    lower_thread_priority, machine_memory_bytes, memory_usage, open_files, own_executable, reaction_time,
-    reopen_direct, set_process_name, time_with_suspend, unacknowledged_bytes, unsent_bytes,
+    lower_thread_priority, machine_memory_bytes, memory_usage, open_files, own_executable, reopen_direct,
+    set_process_name, tcp_input, time_with_suspend, unacknowledged_bytes, unsent_bytes,
 };
+
+/// What the kernel knows about a connection's input.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TcpInput {
+    /// How long the peer can take to send more after a segment: our delay of the acknowledgement, and a round trip.
+    pub(crate) reaction_time: Duration,
+    /// Includes those of a TLS record that is still incomplete.
+    pub(crate) received_bytes: u64,
+}
 
 /// The memory of a container or a machine, for all of its processes, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

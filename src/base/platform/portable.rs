@@ -190,7 +190,7 @@ pub(crate) fn unsent_bytes(_: &impl AsFd) -> Option<u64> {
     None
 }
 
-pub(crate) fn reaction_time(_: &impl AsFd) -> Option<Duration> {
+pub(crate) fn tcp_input(_: &impl AsFd) -> Option<super::TcpInput> {
     None
 }
 

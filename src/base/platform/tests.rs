@@ -107,8 +107,11 @@ macro_rules! contract {
                 server.peek(&mut [0]).unwrap();
                 assert!(!calls::has_hung_up(&server));
                 assert_eq!(calls::unsent_bytes(&client).unwrap_or(0), 0);
-                // Linux delays an acknowledgement by at least 40 ms.
-                assert!(calls::reaction_time(&server).is_none_or(|time| time.as_millis() >= 40));
+                if let Some(input) = calls::tcp_input(&server) {
+                    // Linux delays an acknowledgement by at least 40 ms.
+                    assert!(input.reaction_time.as_millis() >= 40, "{input:?}");
+                    assert_eq!(input.received_bytes, 1);
+                }
                 wait_until(|| calls::unacknowledged_bytes(&client).unwrap_or(0) == 0);
                 drop(client);
                 assert_eq!(io::read_to_string(&mut server).unwrap(), "x");

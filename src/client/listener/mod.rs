@@ -24,7 +24,7 @@ use crate::net::{
 };
 
 use crate::base::limits::ALLOWANCE_BYTES;
-use crate::base::platform::reaction_time;
+use crate::base::platform::{TcpInput, tcp_input};
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
 use crate::client::{Ends, KEEPALIVE, StreamHooks, finish_serving, serve_stream};
@@ -180,10 +180,10 @@ async fn set_up(
         };
         if path.is_some() {
             // On a Unix socket, a write either reaches the other side's buffer or fails.
-            hooks.reaction_time = |_| Some(Duration::ZERO);
+            hooks.input = |_| Some(TcpInput::default());
         } else {
             hooks.send_queue = |stream| SendQueue::of(stream.socket());
-            hooks.reaction_time = |stream| reaction_time(stream.socket());
+            hooks.input = |stream| tcp_input(stream.socket());
         }
         if spares_idle {
             set_waiting(&stream, false);

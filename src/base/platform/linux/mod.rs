@@ -18,6 +18,6 @@ pub(crate) use process::{
     time_with_suspend,
 };
 pub(crate) use sockets::{
-    Poller, abstract_socket_address, has_hung_up, limit_tcp_output, reaction_time, unacknowledged_bytes,
+    Poller, abstract_socket_address, has_hung_up, limit_tcp_output, tcp_input, unacknowledged_bytes,
     unsent_bytes,
 };

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use rustix::ioctl::{Getter, Opcode, ioctl};
 use socket2::SockRef;
 
+use crate::base::platform::TcpInput;
 use crate::base::platform::posix::{Ready, Watched};
 
 /// Its number on x86, Arm and RISC-V. On the few architectures that differ, a socket rejects it.
@@ -52,28 +53,41 @@ pub(crate) fn unsent_bytes(socket: &impl AsFd) -> Option<u64> {
     bytes.ok()?.try_into().ok()
 }
 
-/// How long a TCP peer can take to send more after a segment: our delay of the acknowledgement, and a round trip.
+/// The start of `struct tcp_info` in Linux 4.6 and later. That of the `libc` crate ends too early for glibc.
+#[derive(Default)]
+#[repr(C)]
+struct TcpInfo {
+    _before_ato: [u32; 3],
+    ato_us: u32,
+    _before_bytes_received: [u64; 14],
+    bytes_received: u64,
+    _before_min_rtt: [u32; 3],
+    min_rtt_us: u32,
+}
+
+/// `None` if the kernel does not tell.
 #[allow(unsafe_code)]
-pub(crate) fn reaction_time(socket: &impl AsFd) -> Option<Duration> {
-    let (fd, mut bytes) = (
+pub(crate) fn tcp_input(socket: &impl AsFd) -> Option<TcpInput> {
+    let (fd, mut info, mut bytes) = (
         socket.as_fd().as_raw_fd(),
-        size_of::<libc::tcp_info>() as libc::socklen_t,
+        TcpInfo::default(),
+        size_of::<TcpInfo>() as libc::socklen_t,
     );
-    // SAFETY: the struct has only integers, so zeros are valid. The kernel writes at most `bytes` of it.
-    let info = unsafe {
-        let mut info: libc::tcp_info = std::mem::zeroed();
-        let result = libc::getsockopt(
+    // SAFETY: the kernel writes at most `bytes` of the struct, whose integers can have any value.
+    let result = unsafe {
+        libc::getsockopt(
             fd,
             libc::IPPROTO_TCP,
             libc::TCP_INFO,
             (&raw mut info).cast(),
             &raw mut bytes,
-        );
-        (result == 0 && info.tcpi_rtt > 0).then_some(info)?
+        )
     };
-    // The round trip is bounded as for a retransmission (RFC 6298).
-    let micros = u64::from(info.tcpi_ato) + u64::from(info.tcpi_rtt) + 4 * u64::from(info.tcpi_rttvar);
-    Some(Duration::from_micros(micros))
+    // The smoothed round trip would include the peer's delayed acknowledgements.
+    (result == 0 && info.min_rtt_us > 0).then(|| TcpInput {
+        reaction_time: Duration::from_micros(u64::from(info.ato_us) + 2 * u64::from(info.min_rtt_us)),
+        received_bytes: info.bytes_received,
+    })
 }
 
 /// Whether the other side has closed the connection. Consumes no input.

@@ -90,13 +90,16 @@ async fn finds_end<S: AsyncRead + Unpin>(
     longest: Duration,
 ) -> bool {
     let (pauses, start) = (&service.pauses, Instant::now());
-    let mut wait = socket
-        .reaction_time()
-        .map_or(longest, |time| longest.min(time + TIMER_SLACK));
+    let first = socket.input().map(|input| input.reaction_time + TIMER_SLACK);
+    let mut wait = first.unwrap_or(longest).min(longest);
+    let received_bytes = |socket: &Socket<'_, S>| socket.input().map(|input| input.received_bytes);
     while pauses.elapsed(start) < WAITS_MAX {
+        let before = received_bytes(socket);
         match pauses.timeout(wait, socket.stream.look_for_end()).await {
             Some(true) => return true,
-            None if wait == longest || !socket.stream.has_input() => break,
+            None if received_bytes(socket) == before && (wait == longest || !socket.stream.has_input()) => {
+                break;
+            }
             _ => wait = longest,
         }
     }
@@ -124,44 +127,61 @@ pub(crate) async fn decide_on_closed(cx: &mut Context<'_>) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
     use tokio::io::{AsyncWriteExt, duplex};
     use tokio::time::sleep;
 
     use super::*;
+    use crate::base::platform::TcpInput;
     use crate::client::testing::fake::Fake;
     use crate::client::{Options, StreamHooks};
+
+    fn input_of(reaction_ms: u64, received_bytes: u64) -> Option<TcpInput> {
+        Some(TcpInput {
+            reaction_time: Duration::from_millis(reaction_ms),
+            received_bytes,
+        })
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_wait_for_a_close_follows_the_socket_unless_more_input_arrives() {
         let fake = Fake::start(Options::default(), Duration::ZERO);
-        let near: fn(&_) -> _ = |_| Some(Duration::from_millis(40));
-        let far: fn(&_) -> _ = |_| Some(Duration::from_secs(5));
+        let near: fn(&_) -> _ = |_| input_of(40, 0);
+        let far: fn(&_) -> _ = |_| input_of(5000, 0);
         let unknown: fn(&_) -> _ = |_| None;
+        // Its segments keep arriving, but complete no TLS record.
+        let slow: fn(&_) -> _ = |_| {
+            static BYTES: AtomicU64 = AtomicU64::new(0);
+            input_of(40, BYTES.fetch_add(1, Relaxed))
+        };
         // The client sends this at once, and closes after so many milliseconds.
-        for (reaction_time, input, close_ms, expected) in [
+        for (input, sent, close_ms, expected) in [
             (near, "", 50, (true, 50)),
             (near, "", 150, (false, 60)),
             (near, "more", 150, (true, 150)),
             (far, "", 150, (true, 150)),
             (far, "", 250, (false, 200)),
             (unknown, "", 150, (true, 150)),
+            (slow, "", 500, (true, 500)),
+            (slow, "", 5000, (false, 860)),
         ] {
             let (mut client, server) = duplex(64);
             let hooks = StreamHooks {
-                reaction_time,
+                input,
                 ..StreamHooks::default()
             };
             let (mut socket, start) = (Socket::new(server, &fake.service.budget, hooks), Instant::now());
             socket.stream.set_enabled(true);
             tokio::spawn(async move {
-                client.write_all(input.as_bytes()).await.unwrap();
+                client.write_all(sent.as_bytes()).await.unwrap();
                 sleep(Duration::from_millis(close_ms)).await;
             });
             let has_ended = finds_end(&fake.service, &mut socket, WAIT).await;
             assert_eq!(
                 (has_ended, start.elapsed().as_millis()),
                 expected,
-                "{input} {close_ms}"
+                "{sent} {close_ms}"
             );
         }
     }

@@ -1,10 +1,9 @@
 //! The stream of a connection, and what the kernel knows about it.
 
-use std::time::Duration;
-
 use tokio::io::AsyncRead;
 
 use super::read_ahead::ReadAhead;
+use crate::base::platform::TcpInput;
 use crate::client::service::budget::Budget;
 use crate::net::SendQueue;
 
@@ -13,8 +12,7 @@ pub(crate) struct StreamHooks<S> {
     pub(crate) send_queue: fn(&S) -> SendQueue,
     /// Is told when the client starts and stops to use blocking commands.
     pub(crate) set_waiting: Option<fn(&S, bool)>,
-    /// How long the client's kernel can take to send what it still has, if that is known.
-    pub(crate) reaction_time: fn(&S) -> Option<Duration>,
+    pub(crate) input: fn(&S) -> Option<TcpInput>,
 }
 
 impl<S> Default for StreamHooks<S> {
@@ -22,7 +20,7 @@ impl<S> Default for StreamHooks<S> {
         StreamHooks {
             send_queue: |_| SendQueue::default(),
             set_waiting: None,
-            reaction_time: |_| None,
+            input: |_| None,
         }
     }
 }
@@ -47,8 +45,8 @@ impl<'a, S: AsyncRead + Unpin> Socket<'a, S> {
         (self.hooks.send_queue)(self.stream.get_ref())
     }
 
-    pub(crate) fn reaction_time(&self) -> Option<Duration> {
-        (self.hooks.reaction_time)(self.stream.get_ref())
+    pub(crate) fn input(&self) -> Option<TcpInput> {
+        (self.hooks.input)(self.stream.get_ref())
     }
 
     pub(crate) fn is_waiter(&self) -> bool {

@@ -187,8 +187,8 @@ impl<S> Transport<'_, S> {
             },
             set_waiting: matches!(self, Transport::Direct { hooks, .. } if hooks.set_waiting.is_some())
                 .then_some(set_waiting),
-            reaction_time: |transport| match transport {
-                Transport::Direct { stream, hooks } => (hooks.reaction_time)(stream),
+            input: |transport| match transport {
+                Transport::Direct { stream, hooks } => (hooks.input)(stream),
                 Transport::Linked(_) => None,
             },
         }
