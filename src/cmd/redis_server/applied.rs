@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use super::flags::Flags;
 use crate::config::Settings;
-use crate::kv::{Policy, Store};
+use crate::kv::{DbSet, Policy, Store};
 use crate::server::Change;
 use crate::server::redis_files::{Raised, write_atomically};
 use crate::storage::{REDIS_EVICTION_NAME, volatile};
@@ -91,7 +91,7 @@ pub(super) fn is_applied(flags: &Flags, data_dir: &Path) -> bool {
 }
 
 /// What a single node must set before it serves. A flag that was removed returns to its default, except
-/// `cache-databases`.
+/// `cache-databases` and their policy.
 pub(super) fn change(flags: &Flags, settings: &Settings) -> Option<Change> {
     let data_dir = &settings.config.node.data_dir;
     let ((before, raised_bytes), text, dir) = (recorded(flags, data_dir), text(flags), data_dir.to_owned());
@@ -104,16 +104,15 @@ pub(super) fn change(flags: &Flags, settings: &Settings) -> Option<Change> {
         CACHE => false,
         _ => before.is_empty() || before.contains(name),
     });
-    let is_policy_implied = flags.cache.is_none()
-        && flags.effective_policy() == Policy::NoEviction
-        && flags.policy != Some(Policy::NoEviction);
-    let has_cache = settings
-        .extensions
-        .cache_databases
-        .is_some_and(|cache| cache.end() > 0);
-    if is_policy_implied && has_cache || flags.policy.is_none() && before == KEEPS_POLICY {
+    let is_default = flags.policy != Some(flags.effective_policy());
+    let names_any = |cache: Option<DbSet>| cache.is_some_and(|cache| cache.end() > 0);
+    if is_default && names_any(flags.cache) || flags.policy.is_none() && before == KEEPS_POLICY {
         pairs.retain(|(name, _)| name != POLICY);
     }
+    // The configuration's key may not be in force, so only the state tells whether there is a cache.
+    let is_policy_implied = is_default
+        && flags.cache.is_none()
+        && (names_any(settings.extensions.cache_databases) || !may_evict_everywhere(&before));
     let max_memory = pairs.iter_mut().find(|(name, _)| name == "maxmemory");
     if let Some(((_, value), bytes)) = max_memory.zip(raised_bytes) {
         *value = bytes.to_string();
@@ -127,6 +126,13 @@ pub(super) fn change(flags: &Flags, settings: &Settings) -> Option<Change> {
             false => record(&dir, &[if is_done { &text } else { "" }, &raised].concat()),
         }),
     })
+}
+
+/// Whether the directives of this record can have enabled eviction without naming a cache. Removing them stops it.
+fn may_evict_everywhere(applied: &str) -> bool {
+    ![KEEPS_POLICY, CACHE, Policy::NoEviction.name()]
+        .iter()
+        .any(|part| applied.contains(part))
 }
 
 fn record(data_dir: &Path, text: &str) -> Result<()> {

@@ -183,6 +183,54 @@ fn the_default_policy_does_not_stop_a_cache_in_any_database() {
 }
 
 #[test]
+fn only_a_directive_changes_the_policy_of_a_stored_cache() {
+    const LRU: &str = "--maxmemory-policy allkeys-lru --maxmemory 3mb";
+    // 0.1.6, which lacks --cache-databases, has the same results. It logs no warning.
+    for (before, db, after, expected) in [
+        (LRU, 0, "--maxmemory 3mb", "noeviction"),
+        (LRU, 0, "--maxmemory-policy allkeys-lru", "noeviction"),
+        (LRU, 0, "--maxmemory-policy noeviction", "noeviction"),
+        (LRU, 1, "--maxmemory-policy noeviction", "volatile-lru"),
+        ("", 1, "--cache-databases 1", "volatile-lru"),
+        ("--cache-databases 1", 1, "--cache-databases 1 2", "volatile-lru"),
+    ] {
+        let mut volume = Volume::new(flags(before));
+        let mut node = volume.start(&raftline());
+        let set = format!("CONFIG SET cache-databases {db} maxmemory-policy volatile-lru");
+        assert_eq!(node.run(&set), Reply::ok());
+        drop(node);
+        volume.flags = flags(after);
+        let mut node = volume.start(&raftline());
+        node.run(&format!("SELECT {db}"));
+        assert_eq!(node.setting("maxmemory-policy"), expected, "{db}, {after}");
+        if after.contains("noeviction") && db == 1 {
+            node.wait_for_log("still evict by volatile-lru");
+        }
+    }
+}
+
+#[test]
+fn a_configured_cache_that_is_not_in_force_keeps_no_removed_policy() {
+    for level in ["7", "8"] {
+        let mut volume = Volume::new(flags("--maxmemory 3mb --maxmemory-policy allkeys-lru"));
+        volume.variables = vec![
+            ("RAFTLINE_CLUSTER__CACHE_DATABASES", "1".into()),
+            ("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL", level.into()),
+        ];
+        let mut node = volume.start(&raftline());
+        wait_for("the cache", SOON, || {
+            (level == "7" || node.setting("cache-databases") == "1").then_some(())
+        });
+        let set = r#"CONFIG SET cache-databases "" maxmemory-policy allkeys-lru"#;
+        assert_eq!(node.run(set), Reply::ok());
+        drop(node);
+        volume.flags = flags("--maxmemory 3mb");
+        let policy = volume.start(&raftline()).setting("maxmemory-policy");
+        assert_eq!(policy, "noeviction", "level {level}");
+    }
+}
+
+#[test]
 fn a_raised_maxmemory_is_restored_for_the_same_directive() {
     let Some(redis) = Product::Redis7.program() else {
         return;
