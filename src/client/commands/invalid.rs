@@ -81,7 +81,12 @@ fn has_unshared_syntax(entry: Entry, argv: &Argv) -> bool {
             .any(|two| two.eq_ignore_ascii_case(b"0x"))
     };
     match entry.spec.name {
-        "SET" => has(3, "IFREV") || has(3, "LEASE"),
+        "SET" => {
+            let has_any = |options: &[_]| options.iter().any(|option| has(3, *option));
+            has_any(&["IFREV", "LEASE"]) || has_any(&["IFNE", "IFDEQ", "IFDNE"]) && has_any(&["NX", "XX"])
+        }
+        "BITCOUNT" => argv.len() == 3,
+        "HSETEX" if has(2, "NX") || has(2, "XX") => true,
         "XADD" => has(2, "IDMP") || has(2, "IDMPAUTO"),
         "XREADGROUP" => has(1, "CLAIM"),
         "ZINTER" | "ZINTERSTORE" | "ZUNION" | "ZUNIONSTORE" => has(2, "AGGREGATE") && has(2, "COUNT"),
