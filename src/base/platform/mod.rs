@@ -37,6 +37,7 @@ pub(crate) use system::{
 pub(crate) struct TcpInput {
     /// How long the peer can take to send more after a segment: our delay of the acknowledgement, and a round trip.
     pub(crate) reaction_time: Duration,
+    pub(crate) least_round_trip: Duration,
     /// Includes those of a TLS record that is still incomplete.
     pub(crate) received_bytes: u64,
 }

@@ -86,6 +86,7 @@ pub(crate) fn tcp_input(socket: &impl AsFd) -> Option<TcpInput> {
     // The smoothed round trip would include the peer's delayed acknowledgements.
     (result == 0 && info.min_rtt_us > 0).then(|| TcpInput {
         reaction_time: Duration::from_micros(u64::from(info.ato_us) + 2 * u64::from(info.min_rtt_us)),
+        least_round_trip: Duration::from_micros(info.min_rtt_us.into()),
         received_bytes: info.bytes_received,
     })
 }

@@ -22,6 +22,9 @@ use crate::node::{Outcome, Presence, Stamp, Task, Tasks, abandoned_write};
 const WAIT: Duration = Duration::from_millis(200);
 const WAITS_MAX: Duration = Duration::from_millis(800);
 
+/// After a retransmission timeout, TCP starts again with one segment, and needs this many round trips for a chunk.
+const ROUND_TRIPS_PER_CHUNK: u32 = 8;
+
 /// Two ticks of the coarsest timer in Linux, which sends the delayed acknowledgement.
 const TIMER_SLACK: Duration = Duration::from_millis(20);
 
@@ -83,25 +86,34 @@ pub(crate) async fn has_closed<S: AsyncRead + Unpin>(
     false
 }
 
-/// Reads ahead while input keeps arriving, and returns whether it ends.
+/// Reads ahead while input arrives as fast as a backlog would, and returns whether it ends. Slower input comes from a
+/// client that is still writing.
 async fn finds_end<S: AsyncRead + Unpin>(
     service: &Service,
     socket: &mut Socket<'_, S>,
     longest: Duration,
 ) -> bool {
-    let (pauses, start) = (&service.pauses, Instant::now());
-    let first = socket.input().map(|input| input.reaction_time + TIMER_SLACK);
-    let mut wait = first.unwrap_or(longest).min(longest);
+    let (pauses, start, link) = (&service.pauses, Instant::now(), socket.input());
+    let first = link.map(|link| link.reaction_time + TIMER_SLACK);
+    let (mut wait, mut last_chunk) = (first.unwrap_or(longest).min(longest), start);
+    let link = link.unwrap_or_default();
+    let chunk_time = link.reaction_time + link.least_round_trip * ROUND_TRIPS_PER_CHUNK;
     let received_bytes = |socket: &Socket<'_, S>| socket.input().map(|input| input.received_bytes);
     while pauses.elapsed(start) < WAITS_MAX {
         let before = received_bytes(socket);
         match pauses.timeout(wait, socket.stream.look_for_end()).await {
             Some(true) => return true,
-            None if received_bytes(socket) == before && (wait == longest || !socket.stream.has_input()) => {
-                break;
+            Some(false) => last_chunk = Instant::now(),
+            None => {
+                let has_received = received_bytes(socket) != before;
+                let was_short = wait < longest && (has_received || socket.stream.has_input());
+                let may_be_backlog = has_received && pauses.elapsed(last_chunk) < chunk_time;
+                if !was_short && !may_be_backlog {
+                    break;
+                }
             }
-            _ => wait = longest,
         }
+        wait = longest;
     }
     false
 }
@@ -140,6 +152,7 @@ mod tests {
     fn input_of(reaction_ms: u64, received_bytes: u64) -> Option<TcpInput> {
         Some(TcpInput {
             reaction_time: Duration::from_millis(reaction_ms),
+            least_round_trip: Duration::from_millis(reaction_ms - 40) / 2,
             received_bytes,
         })
     }
@@ -150,11 +163,10 @@ mod tests {
         let near: fn(&_) -> _ = |_| input_of(40, 0);
         let far: fn(&_) -> _ = |_| input_of(5000, 0);
         let unknown: fn(&_) -> _ = |_| None;
-        // Its segments keep arriving, but complete no TLS record.
-        let slow: fn(&_) -> _ = |_| {
-            static BYTES: AtomicU64 = AtomicU64::new(0);
-            input_of(40, BYTES.fetch_add(1, Relaxed))
-        };
+        // Their segments keep arriving, but complete no chunk.
+        static BYTES: AtomicU64 = AtomicU64::new(0);
+        let slow: fn(&_) -> _ = |_| input_of(240, BYTES.fetch_add(1, Relaxed));
+        let writing: fn(&_) -> _ = |_| input_of(40, BYTES.fetch_add(1, Relaxed));
         // The client sends this at once, and closes after so many milliseconds.
         for (input, sent, close_ms, expected) in [
             (near, "", 50, (true, 50)),
@@ -164,7 +176,9 @@ mod tests {
             (far, "", 250, (false, 200)),
             (unknown, "", 150, (true, 150)),
             (slow, "", 500, (true, 500)),
-            (slow, "", 5000, (false, 860)),
+            (slow, "", 5000, (false, 800)),
+            (writing, "", 150, (true, 150)),
+            (writing, "more", 5000, (false, 260)),
         ] {
             let (mut client, server) = duplex(64);
             let hooks = StreamHooks {
