@@ -21,7 +21,6 @@ use crate::node::{Node, NodeError, Operation, Outcome, Queue, is_stopping};
 /// Redis replies `LOADING` only during a long load, so some programs expect PONG at once. Connections wait this long.
 const QUICK_START: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-const POLICY: &str = "maxmemory-policy";
 
 pub(crate) struct Startup {
     /// Without data, connections wait for the whole start.
@@ -41,8 +40,6 @@ pub(crate) struct Change {
     pub pairs: Vec<(String, String)>,
     /// Whether an earlier start has set the same values. The node then starts even if its disk is full.
     pub is_repeated: bool,
-    /// Whether the policy is a `noeviction` that no directive has asked for. It must not stop a cache's eviction.
-    pub is_policy_implied: bool,
     /// Called on another thread, with `false` before the write and with `true` after it.
     pub record: Box<dyn Fn(bool) -> Result<()> + Send>,
 }
@@ -103,7 +100,6 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
     let Some(Change {
         mut pairs,
         is_repeated,
-        is_policy_implied,
         record,
     }) = change
     else {
@@ -116,10 +112,6 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
         return Ok(());
     }
     let record = spawn_blocking(move || record(false).map(|()| record)).await??;
-    service.node().ask(Operation::Status).await;
-    if is_policy_implied && !service.node().protection().cache_databases.is_empty() {
-        pairs.retain(|(name, _)| name != POLICY);
-    }
     // The number of databases cannot decrease.
     let current = service.node().databases();
     pairs.retain(|(name, text)| name != "databases" || text.parse().is_ok_and(|count: u16| count > current));
@@ -146,13 +138,10 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
         sleep(POLL_INTERVAL).await;
     }
     service.node().ask(Operation::Status).await;
-    if pairs.contains(&(POLICY.into(), Policy::NoEviction.name().into()))
+    if pairs.contains(&("maxmemory-policy".into(), Policy::NoEviction.name().into()))
         && let Some(policy) = service.node().protection().eviction_policy
     {
-        tracing::warn!(
-            "the cache-databases still evict by {policy}, although the directives say noeviction; \
-             to stop that, add --cache-databases ''"
-        );
+        tracing::warn!("the cache-databases still evict by {policy}; to stop that, add --cache-databases ''");
     }
     spawn_blocking(move || record(true)).await?
 }

@@ -7,8 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::flags::Flags;
-use crate::config::Settings;
-use crate::kv::{DbSet, Policy, Store};
+use crate::kv::Store;
 use crate::server::Change;
 use crate::server::redis_files::{Raised, write_atomically};
 use crate::storage::{REDIS_EVICTION_NAME, volatile};
@@ -18,14 +17,20 @@ use crate::storage::{REDIS_EVICTION_NAME, volatile};
 const NAME: &str = REDIS_EVICTION_NAME;
 const POLICY: &str = "maxmemory-policy";
 const CACHE: &str = "cache-databases";
+/// The policy of a cache for which no directive names one. It is recorded, but not set.
+const STORED: &str = "stored";
 /// The record of a loaded state whose caches have a policy that no directive overrides.
 const KEEPS_POLICY: &str = "maxmemory 0\n";
 
 /// They are set in one write, so that an old policy never evicts down to a new limit.
 fn values(flags: &Flags) -> [(&'static str, String); 6] {
+    let policy = match flags.cache {
+        Some(cache) if cache.end() > 0 && flags.policy.is_none() => STORED,
+        _ => flags.effective_policy().name(),
+    };
     [
         ("maxmemory", flags.max_memory_bytes.to_string()),
-        (POLICY, flags.effective_policy().name().into()),
+        (POLICY, policy.into()),
         ("databases", flags.effective_databases().to_string()),
         ("notify-keyspace-events", flags.events.to_string()),
         ("stream-node-max-entries", flags.node_entries.to_string()),
@@ -92,8 +97,7 @@ pub(super) fn is_applied(flags: &Flags, data_dir: &Path) -> bool {
 
 /// What a single node must set before it serves. A flag that was removed returns to its default, except
 /// `cache-databases` and their policy.
-pub(super) fn change(flags: &Flags, settings: &Settings) -> Option<Change> {
-    let data_dir = &settings.config.node.data_dir;
+pub(super) fn change(flags: &Flags, data_dir: &Path) -> Option<Change> {
     let ((before, raised_bytes), text, dir) = (recorded(flags, data_dir), text(flags), data_dir.to_owned());
     let raised = raised_line(flags, raised_bytes);
     // The record is synced, but a volatile log can have lost the write.
@@ -104,15 +108,8 @@ pub(super) fn change(flags: &Flags, settings: &Settings) -> Option<Change> {
         CACHE => false,
         _ => before.is_empty() || before.contains(name),
     });
-    let is_default = flags.policy != Some(flags.effective_policy());
-    let names_any = |cache: Option<DbSet>| cache.is_some_and(|cache| cache.end() > 0);
-    if is_default && names_any(flags.cache) || flags.policy.is_none() && before == KEEPS_POLICY {
-        pairs.retain(|(name, _)| name != POLICY);
-    }
-    // The configuration's key may not be in force, so only the state tells whether there is a cache.
-    let is_policy_implied = is_default
-        && flags.cache.is_none()
-        && (names_any(settings.extensions.cache_databases) || !may_evict_everywhere(&before));
+    let keeps_policy = flags.policy.is_none() && before == KEEPS_POLICY;
+    pairs.retain(|(name, value)| name != POLICY || value != STORED && !keeps_policy);
     let max_memory = pairs.iter_mut().find(|(name, _)| name == "maxmemory");
     if let Some(((_, value), bytes)) = max_memory.zip(raised_bytes) {
         *value = bytes.to_string();
@@ -120,19 +117,11 @@ pub(super) fn change(flags: &Flags, settings: &Settings) -> Option<Change> {
     (!is_repeated || may_be_lost).then(|| Change {
         pairs,
         is_repeated,
-        is_policy_implied,
         record: Box::new(move |is_done| match is_repeated {
             true => Ok(()),
             false => record(&dir, &[if is_done { &text } else { "" }, &raised].concat()),
         }),
     })
-}
-
-/// Whether the directives of this record can have enabled eviction without naming a cache. Removing them stops it.
-fn may_evict_everywhere(applied: &str) -> bool {
-    ![KEEPS_POLICY, CACHE, Policy::NoEviction.name()]
-        .iter()
-        .any(|part| applied.contains(part))
 }
 
 fn record(data_dir: &Path, text: &str) -> Result<()> {

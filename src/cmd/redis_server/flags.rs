@@ -280,6 +280,14 @@ impl Flags {
         Ok(())
     }
 
+    /// Makes `cluster.cache_databases` stand for a missing directive, so that both get the same policy.
+    pub(super) fn default_cache_to(&mut self, cache: DbSet) {
+        let needed = u64::from(self.cache.get_or_insert(cache).end());
+        if needed > self.effective_databases() {
+            self.databases = Some(needed);
+        }
+    }
+
     /// The policy in effect. Redis evicts nothing without a limit, whereas a node would when its memory is full.
     pub(super) fn effective_policy(&self) -> Policy {
         match self.max_memory_bytes {

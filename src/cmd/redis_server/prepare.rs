@@ -44,7 +44,8 @@ pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
             if settings.extensions.is_volatile {
                 mark_if_new(&settings.config.node.data_dir)?;
             }
-            let change = applied::change(&flags, &settings).filter(|_| is_single(&settings));
+            let change =
+                applied::change(&flags, &settings.config.node.data_dir).filter(|_| is_single(&settings));
             Ok(Prepared { state, change })
         }),
     }

@@ -153,7 +153,7 @@ fn cache_databases_is_a_directive() {
 }
 
 #[test]
-fn the_default_policy_does_not_stop_a_cache_in_any_database() {
+fn a_cache_from_the_directive_or_the_variable_has_the_same_policy() {
     let policy = |volume: &Volume, db: &str| {
         let mut node = volume.start(&raftline());
         wait_for("the cache", SOON, || {
@@ -162,34 +162,35 @@ fn the_default_policy_does_not_stop_a_cache_in_any_database() {
         node.run(&format!("SELECT {db}"));
         node.setting("maxmemory-policy")
     };
-    for (db, line) in [
-        ("0", "--maxmemory 3mb --cache-databases 0"),
-        ("1", "--maxmemory 3mb --cache-databases 1"),
-    ] {
-        let (mut volume, mut with_variable) =
-            (Volume::new(flags(line)), Volume::new(flags("--maxmemory 3mb")));
-        assert_eq!(policy(&volume, db), "allkeys-lru");
-        volume.flags = with_variable.flags;
-        assert_eq!(policy(&volume, db), "allkeys-lru", "{db}, without the directive");
-        with_variable
-            .variables
-            .push(("RAFTLINE_CLUSTER__CACHE_DATABASES", db.into()));
-        assert_eq!(
-            policy(&with_variable, db),
-            "allkeys-lru",
-            "{db}, from the variable"
-        );
+    for db in ["0", "1"] {
+        let (mut with_directive, mut with_variable) = (Volume::new(&[]), Volume::new(&[]));
+        with_variable.variables = vec![("RAFTLINE_CLUSTER__CACHE_DATABASES", db.into())];
+        for (line, expected) in [
+            ("--maxmemory 3mb", "allkeys-lru"),
+            ("--maxmemory 3mb --maxmemory-policy noeviction", "noeviction"),
+            ("--maxmemory-policy volatile-lru", "volatile-lru"),
+            ("--maxmemory 4mb", "volatile-lru"),
+        ] {
+            with_directive.flags = flags(format!("{line} --cache-databases {db}").leak());
+            with_variable.flags = flags(line);
+            let policies = [&with_directive, &with_variable].map(|volume| policy(volume, db));
+            assert_eq!(policies, [expected; 2], "{db}, {line}");
+        }
     }
+    let mut volume = Volume::new(&[]);
+    volume.variables = vec![("RAFTLINE_CLUSTER__CACHE_DATABASES", "20".into())];
+    assert_eq!(policy(&volume, "20"), "allkeys-lru");
 }
 
 #[test]
-fn only_a_directive_changes_the_policy_of_a_stored_cache() {
+fn changed_directives_make_no_more_keys_of_a_stored_cache_evictable() {
     const LRU: &str = "--maxmemory-policy allkeys-lru --maxmemory 3mb";
     // 0.1.6, which lacks --cache-databases, has the same results. It logs no warning.
     for (before, db, after, expected) in [
         (LRU, 0, "--maxmemory 3mb", "noeviction"),
         (LRU, 0, "--maxmemory-policy allkeys-lru", "noeviction"),
         (LRU, 0, "--maxmemory-policy noeviction", "noeviction"),
+        ("--maxmemory 3mb", 0, "--maxmemory 4mb", "noeviction"),
         (LRU, 1, "--maxmemory-policy noeviction", "volatile-lru"),
         ("", 1, "--cache-databases 1", "volatile-lru"),
         ("--cache-databases 1", 1, "--cache-databases 1 2", "volatile-lru"),
@@ -210,7 +211,7 @@ fn only_a_directive_changes_the_policy_of_a_stored_cache() {
 }
 
 #[test]
-fn a_configured_cache_that_is_not_in_force_keeps_no_removed_policy() {
+fn a_configured_cache_keeps_no_removed_policy_for_other_databases() {
     for level in ["7", "8"] {
         let mut volume = Volume::new(flags("--maxmemory 3mb --maxmemory-policy allkeys-lru"));
         volume.variables = vec![
