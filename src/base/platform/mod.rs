@@ -38,8 +38,9 @@ pub(crate) struct TcpInput {
     /// How long the peer can take to send more after a segment: our delay of the acknowledgement, and a round trip.
     pub(crate) reaction_time: Duration,
     pub(crate) least_round_trip: Duration,
-    /// Includes those of a TLS record that is still incomplete.
-    pub(crate) received_bytes: u64,
+    /// Grows with each new segment, also if that completes no TLS record, or is out of order. After a retransmission
+    /// timeout, Linux sends new data or its close before the rest of what was lost (RFC 5682).
+    pub(crate) progress: u64,
 }
 
 /// The memory of a container or a machine, for all of its processes, in bytes.

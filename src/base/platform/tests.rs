@@ -110,7 +110,7 @@ macro_rules! contract {
                 if let Some(input) = calls::tcp_input(&server) {
                     // Linux delays an acknowledgement by at least 40 ms.
                     assert!(input.reaction_time.as_millis() >= 40, "{input:?}");
-                    assert_eq!(input.received_bytes, 1);
+                    assert_eq!(input.progress, 1);
                 }
                 wait_until(|| calls::unacknowledged_bytes(&client).unwrap_or(0) == 0);
                 drop(client);

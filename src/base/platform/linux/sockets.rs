@@ -53,7 +53,7 @@ pub(crate) fn unsent_bytes(socket: &impl AsFd) -> Option<u64> {
     bytes.ok()?.try_into().ok()
 }
 
-/// The start of `struct tcp_info` in Linux 4.6 and later. That of the `libc` crate ends too early for glibc.
+/// The start of `struct tcp_info` in Linux. That of the `libc` crate ends too early for glibc.
 #[derive(Default)]
 #[repr(C)]
 struct TcpInfo {
@@ -62,7 +62,11 @@ struct TcpInfo {
     _before_bytes_received: [u64; 14],
     bytes_received: u64,
     _before_min_rtt: [u32; 3],
+    /// From Linux 4.6.
     min_rtt_us: u32,
+    _before_out_of_order: [u64; 9],
+    /// From Linux 5.4.
+    out_of_order_segments: u32,
 }
 
 /// `None` if the kernel does not tell.
@@ -87,7 +91,7 @@ pub(crate) fn tcp_input(socket: &impl AsFd) -> Option<TcpInput> {
     (result == 0 && info.min_rtt_us > 0).then(|| TcpInput {
         reaction_time: Duration::from_micros(u64::from(info.ato_us) + 2 * u64::from(info.min_rtt_us)),
         least_round_trip: Duration::from_micros(info.min_rtt_us.into()),
-        received_bytes: info.bytes_received,
+        progress: info.bytes_received + u64::from(info.out_of_order_segments),
     })
 }
 

@@ -98,14 +98,14 @@ async fn finds_end<S: AsyncRead + Unpin>(
     let (mut wait, mut last_chunk) = (first.unwrap_or(longest).min(longest), start);
     let link = link.unwrap_or_default();
     let chunk_time = link.reaction_time + link.least_round_trip * ROUND_TRIPS_PER_CHUNK;
-    let received_bytes = |socket: &Socket<'_, S>| socket.input().map(|input| input.received_bytes);
+    let progress = |socket: &Socket<'_, S>| socket.input().map(|input| input.progress);
     while pauses.elapsed(start) < WAITS_MAX {
-        let before = received_bytes(socket);
+        let before = progress(socket);
         match pauses.timeout(wait, socket.stream.look_for_end()).await {
             Some(true) => return true,
             Some(false) => last_chunk = Instant::now(),
             None => {
-                let has_received = received_bytes(socket) != before;
+                let has_received = progress(socket) != before;
                 let was_short = wait < longest && (has_received || socket.stream.has_input());
                 let may_be_backlog = has_received && pauses.elapsed(last_chunk) < chunk_time;
                 if !was_short && !may_be_backlog {
@@ -149,11 +149,11 @@ mod tests {
     use crate::client::testing::fake::Fake;
     use crate::client::{Options, StreamHooks};
 
-    fn input_of(reaction_ms: u64, received_bytes: u64) -> Option<TcpInput> {
+    fn input_of(reaction_ms: u64, progress: u64) -> Option<TcpInput> {
         Some(TcpInput {
             reaction_time: Duration::from_millis(reaction_ms),
             least_round_trip: Duration::from_millis(reaction_ms - 40) / 2,
-            received_bytes,
+            progress,
         })
     }
 
