@@ -129,9 +129,12 @@ fn a_transfer_goes_on_after_its_connection_broke(nodes: u64) {
         put_eventually(&mut client, &format!("SET large:{n} {start}{end}"));
     }
     churn(&cluster, leader, 2000, 100);
-    wait_for("a log that begins later", SOON, || {
-        cluster.status(leader).filter(|s| s.first_index > before + 1)
-    });
+    // On a busy machine, any of them can be the leader by now.
+    for id in cluster.ids_without(behind) {
+        wait_for("a log that begins later", SOON, || {
+            cluster.status(id).filter(|s| s.first_index > before + 1)
+        });
+    }
     // The leader may have begun with a snapshot of the first values already; another one follows, of some MiB too.
     // Slow enough that it can be broken on the way, and no slower than heartbeats can bear.
     for id in cluster.ids_without(behind) {
