@@ -42,8 +42,6 @@ const PARSER_LIMITS: [&str; 7] = [
     "Client attributes cannot be longer",
 ];
 
-const FIELD_OPTIONS: &str = "EX EXAT FNX FXX GT KEEPTTL LT NX PERSIST PX PXAT XX";
-
 /// A queued command whose part of the reply to EXEC is an error. It never reaches the log.
 #[derive(Debug)]
 pub(crate) struct Invalid {
@@ -82,18 +80,18 @@ fn has_unshared_syntax(entry: Entry, argv: &Argv) -> bool {
     };
     match entry.spec.name {
         "SET" => {
-            let has_any = |options: &[_]| options.iter().any(|option| has(3, *option));
-            has_any(&["IFREV", "LEASE"]) || has_any(&["IFNE", "IFDEQ", "IFDNE"]) && has_any(&["NX", "XX"])
+            let compares = |at: &usize| ["IFNE", "IFDEQ", "IFDNE"].iter().any(|name| argv.is(*at, name));
+            let comparison = (3..argv.len()).find(compares);
+            has(3, "IFREV") || has(3, "LEASE") || comparison.is_some_and(|at| has(at, "NX") || has(at, "XX"))
         }
-        "BITCOUNT" => argv.len() == 3,
-        "HSETEX" if has(2, "NX") || has(2, "XX") => true,
+        "HSETEX" => has(2, "NX") || has(2, "XX"),
         "XADD" => has(2, "IDMP") || has(2, "IDMPAUTO"),
         "XREADGROUP" => has(1, "CLAIM"),
         "ZINTER" | "ZINTERSTORE" | "ZUNION" | "ZUNIONSTORE" => has(2, "AGGREGATE") && has(2, "COUNT"),
-        // Redis 8 also takes the options after the fields.
-        "HEXPIRE" | "HEXPIREAT" | "HGETEX" | "HPEXPIRE" | "HPEXPIREAT" | "HSETEX" => {
+        // Redis 8 also takes the condition after the fields.
+        "HEXPIRE" | "HEXPIREAT" | "HPEXPIRE" | "HPEXPIREAT" => {
             let fields = (2..argv.len()).find(|at| argv.is(*at, "FIELDS"));
-            fields.is_some_and(|at| FIELD_OPTIONS.split(' ').any(|option| has(at, option)))
+            fields.is_some_and(|at| ["NX", "XX", "GT", "LT"].into_iter().any(|option| has(at, option)))
         }
         "GEOSEARCH" | "GEOSEARCHSTORE" => has(2, "BYPOLYGON"),
         "ZSCAN" => has(3, "NOSCORES"),
