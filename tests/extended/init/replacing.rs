@@ -17,7 +17,7 @@ impl Deployment {
     }
 
     /// Runs the two commands for this machine. The leader rejects a change while a member that it needs is slow
-    /// or behind, and an election loses the reply to an addition, which can be repeated.
+    /// or behind, or another change is in progress. An election loses the reply to an addition, which can be repeated.
     fn follow(&self, instructions: &str) {
         let (_, steps) = instructions.split_once("on this machine:\n").unwrap();
         let steps = Vec::from_iter(steps.lines().take_while(|line| !line.is_empty()));
@@ -25,7 +25,8 @@ impl Deployment {
         for step in &steps[1..] {
             let output = wait_for("responsive members", SOON, || {
                 let output = self.sh(0, &format!("{}; {step} || true", steps[0]));
-                let is_early = output.contains("has not responded") || output.contains("a majority is");
+                let reasons = ["has not responded", "a majority is", "is in progress"];
+                let is_early = reasons.iter().any(|reason| output.contains(reason));
                 let is_unknown = output.starts_with("UNKNOWNRESULT") && step.contains("RAFT ADD");
                 (!is_early && !is_unknown).then_some(output)
             });
