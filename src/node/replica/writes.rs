@@ -129,7 +129,11 @@ impl<C> Replica<C> {
             StreamRequest::Write(header, _, Some(expires_at)) if expires_at < self.cx.now.ticks => {
                 // The sender may have estimated this clock from a report that it read late.
                 self.health.report_now();
-                self.return_to_peer(call, header, host);
+                self.inbound.on_expired(header);
+                match self.is_stream_open(term, header) {
+                    true => self.reject(Proposer::Peer(call, term, header), never_sent(&self.cx), host),
+                    false => self.return_to_peer(call, header, host),
+                }
             }
             StreamRequest::Write(header, write, _) => self.on_stream_write(call, term, header, write, host),
             StreamRequest::Close(stream) => {

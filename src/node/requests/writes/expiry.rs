@@ -4,9 +4,12 @@
 //! and written newer values. So it carries its deadline, as a reading of the *leader's* monotonic clock: the one in the
 //! leader's last report, plus the time from that report's arrival to the deadline. A late report only makes it earlier.
 //!
-//! The leader returns a write that arrives later, and does not reject it. A sender that has extended its deadline,
-//! or has estimated it too early, then sends the write again. The leader's own queue needs no such check, because no
-//! newer write overtakes one there.
+//! The leader returns a write that arrives later, with those behind it, and reports its clock. A sender that has
+//! extended its deadline, or has estimated it too early, then sends them again. If one of them is late this time, the
+//! leader rejects it and takes the others. Returning them again would never end under a steady load, because the
+//! oldest write of a backlog is always about to expire.
+//!
+//! The leader's own queue needs no such check, because no newer write overtakes one there.
 
 use crate::base::limits::ALLOWANCE_BYTES;
 use crate::kv::{FeatureLevel, Write};

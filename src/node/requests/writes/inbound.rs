@@ -20,6 +20,10 @@ struct Inbound {
     number: u64,
     next_offset: u64,
     is_open: bool,
+    /// Whether an expired write has closed the stream.
+    has_expired: bool,
+    /// The position after the last write in such a stream of this sender.
+    returned_before: u64,
     /// The number of streams that started before it.
     rank: u64,
 }
@@ -30,7 +34,20 @@ impl InboundStreams {
         if let Some(stream) = self.enter(header.stream) {
             stream.is_open &= header.offset == stream.next_offset;
             stream.next_offset += 1;
+            if stream.has_expired {
+                stream.returned_before = header.position.saturating_add(1);
+            }
         }
+    }
+
+    /// Records the arrival of an expired write. That closes its stream, unless an expiry has returned it before.
+    pub fn on_expired(&mut self, header: Header) {
+        if let Some(stream) = self.enter(header.stream)
+            && header.position >= stream.returned_before
+        {
+            (stream.is_open, stream.has_expired) = (false, true);
+        }
+        self.on_write(header);
     }
 
     /// Closes a stream, even one whose first write is still in flight.
@@ -47,15 +64,14 @@ impl InboundStreams {
 
     /// Returns a stream's state, unless its sender has started a later one.
     fn enter(&mut self, id: StreamId) -> Option<&mut Inbound> {
-        if self
-            .latest
-            .get(&id.sender)
-            .is_none_or(|stream| stream.number < id.number)
-        {
+        let latest = self.latest.get(&id.sender);
+        if latest.is_none_or(|stream| stream.number < id.number) {
             let stream = Inbound {
                 number: id.number,
                 next_offset: 0,
                 is_open: true,
+                has_expired: false,
+                returned_before: latest.map_or(0, |stream| stream.returned_before),
                 rank: self.started,
             };
             self.started += 1;
@@ -97,6 +113,34 @@ mod tests {
         assert!(accepts(streams, 7, 2, 0) && accepts(streams, 7, 3, 0));
         assert!(!accepts(streams, 7, 2, 1));
         assert!(accepts(streams, 7, 3, 1));
+    }
+
+    #[test]
+    fn a_write_closes_no_stream_if_an_expiry_has_returned_it_before() {
+        let mut streams = InboundStreams::default();
+        for (number, offset, position, is_expired, is_open) in [
+            (1, 0, 10, false, true),
+            (1, 1, 11, true, false),
+            (1, 2, 12, false, false),
+            (2, 0, 11, true, true),
+            (2, 1, 12, true, true),
+            (2, 2, 13, false, true),
+            (2, 3, 14, true, false),
+        ] {
+            let stream = StreamId { sender: 7, number };
+            let header = Header {
+                stream,
+                offset,
+                position,
+                kind: super::super::WriteKind::Logged,
+                is_pinned: false,
+            };
+            match is_expired {
+                true => streams.on_expired(header),
+                false => streams.on_write(header),
+            }
+            assert_eq!(streams.is_open(stream), is_open, "{header:?}");
+        }
     }
 
     #[test]
