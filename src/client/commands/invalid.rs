@@ -80,7 +80,11 @@ fn has_unshared_syntax(entry: Entry, argv: &Argv) -> bool {
     };
     match entry.spec.name {
         "SET" => {
-            let compares = |at: &usize| ["IFNE", "IFDEQ", "IFDNE"].iter().any(|name| argv.is(*at, name));
+            let compares = |at: &usize| {
+                ["IFEQ", "IFNE", "IFDEQ", "IFDNE"]
+                    .iter()
+                    .any(|name| argv.is(*at, name))
+            };
             let comparison = (3..argv.len()).find(compares);
             has(3, "IFREV") || has(3, "LEASE") || comparison.is_some_and(|at| has(at, "NX") || has(at, "XX"))
         }
