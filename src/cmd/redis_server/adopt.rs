@@ -31,8 +31,8 @@ pub(super) fn adopt(
             "databases" => (true, flags.databases.map(|count| count.to_string())),
             "cache-databases" => (takes_cache, flags.cache.map(|cache| cache.to_string())),
             "maxmemory-policy" => (
-                takes_cache || flags.policy.is_some(),
-                flags.policy.map(|policy| policy.name().into()),
+                takes_cache || flags.named_policy().is_some(),
+                flags.named_policy().map(|policy| policy.name().into()),
             ),
             "delivery" if keys.is_some() => continue,
             "delivery-except" if keys.is_some_and(|keys| keys.except.is_some()) => continue,

@@ -280,14 +280,6 @@ impl Flags {
         Ok(())
     }
 
-    /// Makes `cluster.cache_databases` stand for a missing directive, so that both get the same policy.
-    pub(super) fn default_cache_to(&mut self, cache: DbSet) {
-        let needed = u64::from(self.cache.get_or_insert(cache).end());
-        if needed > self.effective_databases() {
-            self.databases = Some(needed);
-        }
-    }
-
     /// The policy in effect. Redis evicts nothing without a limit, whereas a node would when its memory is full.
     pub(super) fn effective_policy(&self) -> Policy {
         match self.max_memory_bytes {
@@ -295,6 +287,11 @@ impl Flags {
             0 => Policy::NoEviction,
             _ => self.policy.unwrap_or(Policy::NoEviction),
         }
+    }
+
+    /// The policy that a directive names, unless that directive has no effect.
+    pub(super) fn named_policy(&self) -> Option<Policy> {
+        self.policy.filter(|policy| *policy == self.effective_policy())
     }
 
     pub(super) fn effective_databases(&self) -> u64 {

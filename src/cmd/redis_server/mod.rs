@@ -63,11 +63,6 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     if flags.persistence.is_off() {
         notes.push(volatile::configure(&mut settings));
     }
-    if prepare::is_single(&settings)
-        && let Some(cache) = settings.extensions.cache_databases
-    {
-        flags.default_cache_to(cache);
-    }
     notes.extend(space::fit(&mut settings, &flags));
     let _pid_file = process::settle(name, &flags);
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use super::addresses;
 use super::flags::Flags;
+use super::prepare::is_single;
 use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::client::{DEFAULT_USER, Directives, PasswordPolicy, declare_user, sha256_hex};
 use crate::cmd::PORT;
@@ -103,6 +104,12 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
         text += &format!("limits.max_connections = {}\n", count.clamp(&1, &1_000_000));
     }
     let mut settings = Settings::with_environment("flags", &text)?;
+    // The leader applies this key in a write of its own, so the cache would evict by the old limit and policy.
+    ensure!(
+        settings.extensions.cache_databases.is_none() || !is_single(&settings),
+        "RAFTLINE_CLUSTER__CACHE_DATABASES is only for a node that joins a cluster or lists its members; unset it \
+         and use --cache-databases, or CONFIG SET if this node has peers"
+    );
     apply_to_clients(flags, users, &mut settings)?;
     // Nodes whose data directories are set by a variable can share `dir`, and must not load each other's saves.
     let mut persistence = flags.persistence.clone();
@@ -325,10 +332,7 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
             Vec::from_iter(flags.ignored.keys().cloned()).join(", ")
         ));
     }
-    if flags
-        .policy
-        .is_some_and(|policy| policy != flags.effective_policy())
-    {
+    if flags.policy != flags.named_policy() {
         notes.push(
             "no effect: --maxmemory-policy. As in Redis, nothing is evicted without --maxmemory".into(),
         );

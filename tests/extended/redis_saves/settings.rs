@@ -3,7 +3,7 @@
 use support::client::Reply;
 use support::datasets::Product;
 use support::tools::raftline;
-use support::wait::{SOON, wait_for, wait_until};
+use support::wait::{SOON, wait_until};
 
 use super::reloads::stopped_with;
 use super::unread::export;
@@ -49,6 +49,8 @@ fn a_new_volume_takes_the_settings_of_a_save_unless_a_directive_gives_them() {
         ("", SAVED),
         ("--appendonly yes --maxmemory 8mb", SAVED),
         ("--delivery at-least-once", SAVED),
+        // This directive has no effect without --maxmemory.
+        ("--maxmemory-policy allkeys-lru", SAVED),
         (
             "--databases 16 --maxmemory-policy noeviction",
             "16,0 1,noeviction,at-least-once,sem:*,jobs",
@@ -153,33 +155,31 @@ fn cache_databases_is_a_directive() {
 }
 
 #[test]
-fn a_cache_from_the_directive_or_the_variable_has_the_same_policy() {
-    let policy = |volume: &Volume, db: &str| {
-        let mut node = volume.start(&raftline());
-        wait_for("the cache", SOON, || {
-            (node.setting("cache-databases") == db).then_some(())
-        });
-        node.run(&format!("SELECT {db}"));
-        node.setting("maxmemory-policy")
-    };
+fn a_named_cache_takes_the_policy_of_a_directive_or_else_keeps_its_own() {
     for db in ["0", "1"] {
-        let (mut with_directive, mut with_variable) = (Volume::new(&[]), Volume::new(&[]));
-        with_variable.variables = vec![("RAFTLINE_CLUSTER__CACHE_DATABASES", db.into())];
+        let mut volume = Volume::new(&[]);
         for (line, expected) in [
             ("--maxmemory 3mb", "allkeys-lru"),
             ("--maxmemory 3mb --maxmemory-policy noeviction", "noeviction"),
             ("--maxmemory-policy volatile-lru", "volatile-lru"),
             ("--maxmemory 4mb", "volatile-lru"),
         ] {
-            with_directive.flags = flags(format!("{line} --cache-databases {db}").leak());
-            with_variable.flags = flags(line);
-            let policies = [&with_directive, &with_variable].map(|volume| policy(volume, db));
-            assert_eq!(policies, [expected; 2], "{db}, {line}");
+            volume.flags = flags(format!("{line} --cache-databases {db}").leak());
+            let mut node = volume.start(&raftline());
+            node.run(&format!("SELECT {db}"));
+            let values = ["cache-databases", "maxmemory-policy"].map(|name| node.setting(name));
+            assert_eq!(values, [db, expected], "{line}");
         }
     }
-    let mut volume = Volume::new(&[]);
-    volume.variables = vec![("RAFTLINE_CLUSTER__CACHE_DATABASES", "20".into())];
-    assert_eq!(policy(&volume, "20"), "allkeys-lru");
+}
+
+#[test]
+fn a_single_node_rejects_the_cache_variable_of_a_cluster() {
+    for line in ["", "--cache-databases 1"] {
+        let mut volume = Volume::new(flags(line));
+        volume.variables = vec![("RAFTLINE_CLUSTER__CACHE_DATABASES", "1".into())];
+        super::volume::assert_exits(&volume, "unset it and use --cache-databases");
+    }
 }
 
 #[test]
@@ -213,19 +213,15 @@ fn changed_directives_make_no_more_keys_of_a_stored_cache_evictable() {
 #[test]
 fn a_configured_cache_keeps_no_removed_policy_for_other_databases() {
     for level in ["7", "8"] {
-        let mut volume = Volume::new(flags("--maxmemory 3mb --maxmemory-policy allkeys-lru"));
-        volume.variables = vec![
-            ("RAFTLINE_CLUSTER__CACHE_DATABASES", "1".into()),
-            ("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL", level.into()),
-        ];
+        let mut volume = Volume::new(flags(
+            "--maxmemory 3mb --maxmemory-policy allkeys-lru --cache-databases 1",
+        ));
+        volume.variables = vec![("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL", level.into())];
         let mut node = volume.start(&raftline());
-        wait_for("the cache", SOON, || {
-            (level == "7" || node.setting("cache-databases") == "1").then_some(())
-        });
         let set = r#"CONFIG SET cache-databases "" maxmemory-policy allkeys-lru"#;
         assert_eq!(node.run(set), Reply::ok());
         drop(node);
-        volume.flags = flags("--maxmemory 3mb");
+        volume.flags = flags("--maxmemory 3mb --cache-databases 1");
         let policy = volume.start(&raftline()).setting("maxmemory-policy");
         assert_eq!(policy, "noeviction", "level {level}");
     }
