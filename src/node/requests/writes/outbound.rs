@@ -73,6 +73,8 @@ pub struct Attempt {
     /// Also identifies the call to the leader.
     number: u64,
     sent_at: Ticks,
+    /// The stream's `sent_bytes` before this write.
+    bytes_before: u64,
     state: State,
     /// Whether an installed snapshot may contain the write, so that its absence from the log proves nothing.
     is_covered: bool,
@@ -119,6 +121,8 @@ pub struct Outbound {
     leader: NodeId,
     phase: Phase,
     next_offset: u64,
+    /// The size of all writes that were forwarded in it.
+    sent_bytes: u64,
     /// Sorted by position, number and deadline alike.
     attempts: VecDeque<Attempt>,
     /// The highest position of this stream that was applied here.
@@ -145,6 +149,7 @@ impl Outbound {
             leader,
             phase: Phase::Open,
             next_offset: 0,
+            sent_bytes: 0,
             attempts: VecDeque::new(),
             applied_position: None,
             requested_in: Term(0),
@@ -204,13 +209,11 @@ impl Outbound {
             kind: pending.kind,
             is_pinned: pending.write.is_pinned(),
         };
-        let expiry = expires_at(
-            cx,
-            self.leader,
-            &pending.write,
-            pending.deadline,
-            pending.is_retry,
-        );
+        let backlog_bytes = self
+            .attempts
+            .front()
+            .map_or(0, |first| self.sent_bytes - first.bytes_before);
+        let expiry = expires_at(cx, self.leader, pending, backlog_bytes);
         let request = match lower_for(cx, self.leader, &pending.write)? {
             Forward::Unchanged if pending.write.mutation().is_oversized() => {
                 let Some(request) = self.encode_in_background(cx, header, expiry, pending, host) else {
@@ -257,8 +260,13 @@ impl Outbound {
     #[inline]
     pub fn push(&mut self, cx: &Context, number: u64, pending: Pending) {
         self.next_offset += 1;
+        let bytes_before = self.sent_bytes;
+        if self.leader != cx.raft.id() {
+            self.sent_bytes += pending.write.mutation().size_hint() as u64;
+        }
         self.attempts.push_back(Attempt {
             pending,
+            bytes_before,
             since: cx.now.at,
             number,
             sent_at: self
