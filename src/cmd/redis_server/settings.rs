@@ -104,12 +104,7 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
         text += &format!("limits.max_connections = {}\n", count.clamp(&1, &1_000_000));
     }
     let mut settings = Settings::with_environment("flags", &text)?;
-    // The leader applies this key in a write of its own, so the cache would evict by the old limit and policy.
-    ensure!(
-        settings.extensions.cache_databases.is_none() || !is_single(&settings),
-        "RAFTLINE_CLUSTER__CACHE_DATABASES is only for a node that joins a cluster or lists its members; unset it \
-         and use --cache-databases, or CONFIG SET if this node has peers"
-    );
+    check_cache_variable(&settings)?;
     apply_to_clients(flags, users, &mut settings)?;
     // Nodes whose data directories are set by a variable can share `dir`, and must not load each other's saves.
     let mut persistence = flags.persistence.clone();
@@ -128,6 +123,16 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     settings.extensions.persistence = Some(persistence);
     settings.extensions.directives.password_policy = password_policy(flags, &settings);
     Ok(settings)
+}
+
+/// The leader applies that key in a write of its own, so a single node would evict by its old limit and policy.
+fn check_cache_variable(settings: &Settings) -> Result<()> {
+    ensure!(
+        settings.extensions.cache_databases.is_none() || !is_single(settings),
+        "RAFTLINE_CLUSTER__CACHE_DATABASES is only for a node that joins a cluster or lists its members; unset it \
+         and use --cache-databases, or CONFIG SET if this node has peers"
+    );
+    Ok(())
 }
 
 fn password_policy(flags: &Flags, settings: &Settings) -> PasswordPolicy {
