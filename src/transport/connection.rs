@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
@@ -76,6 +77,8 @@ pub(super) struct Link {
     deadline: Notify,
     /// Closes the connection without writing what is queued.
     pub(super) close: CancellationToken,
+    /// Whether closing also discards what the kernel has not delivered.
+    is_aborted: AtomicBool,
 }
 
 impl Link {
@@ -92,7 +95,13 @@ impl Link {
             ready: Notify::new(),
             deadline: Notify::new(),
             close,
+            is_aborted: AtomicBool::new(false),
         })
+    }
+
+    pub(super) fn abort(&self) {
+        self.is_aborted.store(true, Ordering::Relaxed);
+        self.close.cancel();
     }
 
     pub(super) fn age(&self) -> Duration {
@@ -248,14 +257,14 @@ impl Connection {
 
     /// Serves the connection until it ends, then fails its pending calls and reports the disconnect, for which `permit`
     /// reserves queue capacity. `unread` holds the bytes that the handshake read beyond its own frame.
-    pub(super) async fn run(self, stream: Stream, unread: Bytes, permit: Permit) -> End {
+    pub(super) async fn run(self, mut stream: Stream, unread: Bytes, permit: Permit) -> End {
         if let Some(id) = self.shared.cluster_id() {
             self.link.announce(id);
         }
-        let end = match stream {
-            Stream::Plain(mut stream) => {
+        let end = match &mut stream {
+            Stream::Plain(stream) => {
                 // If the descriptor cannot be duplicated, all frames go through the queue.
-                let _held = self.link.outbox().shortcut.open(&stream);
+                let _held = self.link.outbox().shortcut.open(stream);
                 let (mut read, mut write) = stream.split();
                 self.exchange(&mut read, &mut write, &unread).await
             }
@@ -264,6 +273,11 @@ impl Connection {
                 self.exchange(&mut read, &mut write, &unread).await
             }
         };
+        if self.link.is_aborted.load(Ordering::Relaxed) {
+            // It fails only for a socket that has already ended.
+            let _ = SockRef::from(stream.socket()).set_linger(Some(Duration::ZERO));
+        }
+        drop(stream);
         for failed in self.link.outbox().end() {
             let error = if failed.written {
                 CallError::Lost

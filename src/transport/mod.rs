@@ -472,6 +472,12 @@ impl Transport {
         let _ = links.iter().any(|link| link.cancel(token));
     }
 
+    /// Resets the connection that this node has dialed, so that the kernel sends no more of it. A new one follows.
+    pub(crate) fn abort(&self, peer: NodeId) {
+        let link = self.shared.state().dialed(peer);
+        link.inspect(|link| link.abort());
+    }
+
     /// Responds to a peer's call. Returns `false` if the reply was dropped because the call's connection has ended or
     /// its queue is full. The peer then sees a lost connection or a timeout.
     pub fn answer(&self, id: CallId, reply: Bytes) -> bool {

@@ -661,6 +661,27 @@ fn calls_queued_behind_a_stalled_peer_are_not_sent() {
 }
 
 #[test]
+fn an_aborted_connection_delivers_nothing_that_waits_in_the_kernel() {
+    run(async {
+        let (listener, address) = listener().await;
+        let mut node = with_deep_queues(&address).await;
+        let mut fake = Fake::accept(&listener, 1_000_000).await;
+        node.connected().await;
+        for token in 1..=100 {
+            node.call(2, token, vec![7; 500_000]);
+        }
+        node.counts(1, |c| &c.frames_out).await;
+        node.transport.abort(NodeId(2));
+        assert!(!node.disconnected().await);
+        // After an orderly close, the peer would read all of it, and then the end of the stream.
+        let error = fake.stream.read_to_end(&mut Vec::new()).await.unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+        let _fake = Fake::accept(&listener, 1_000_000).await;
+        node.connected().await;
+    });
+}
+
+#[test]
 fn a_full_queue_rejects_immediately() {
     run(async {
         let (listener, address) = listener().await;

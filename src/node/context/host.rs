@@ -78,6 +78,11 @@ pub trait Host {
     /// Abandons a call.
     fn cancel(&mut self, sequence: u64);
 
+    /// Ends the connection that carries the calls to a peer, and discards what it has not delivered. Without that, a
+    /// cancelled call can still arrive.
+    #[doc(hidden)]
+    fn abort_connection(&mut self, _to: NodeId) {}
+
     /// The peer that made a call. If the host does not name it, a forwarded write that changes nothing takes one more
     /// round trip.
     #[doc(hidden)]

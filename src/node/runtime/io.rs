@@ -115,6 +115,10 @@ impl Host for Io {
         self.transport.cancel(sequence);
     }
 
+    fn abort_connection(&mut self, to: NodeId) {
+        self.transport.abort(to);
+    }
+
     fn caller_of(&self, call: &CallId) -> Option<NodeId> {
         Some(call.peer)
     }

@@ -57,6 +57,7 @@ pub enum Effect {
         deadline: Ticks,
     },
     Cancel(u64),
+    Abort(u64),
     Answer(CallId, Bytes),
     StateHash(Index, u64),
     AdoptMembers(Members),
@@ -174,6 +175,9 @@ impl Host for Effects {
     }
     fn cancel(&mut self, sequence: u64) {
         self.list.push(Effect::Cancel(sequence));
+    }
+    fn abort_connection(&mut self, to: NodeId) {
+        self.list.push(Effect::Abort(to.0));
     }
     fn caller_of(&self, call: &transport::CallId) -> Option<NodeId> {
         Some(unstable::call_parts(*call).0)

@@ -127,6 +127,8 @@ pub struct Network {
     calls: BTreeMap<(u64, u64), Call>,
     /// Connections that no longer send calls.
     stalled: BTreeSet<u64>,
+    /// Connections whose dialer has discarded what they had not delivered.
+    pub aborted: BTreeSet<u64>,
     /// Ordered bodies in flight, by connection, sender and lane. Each arriving packet delivers the oldest.
     in_order: BTreeMap<(u64, u64, bool), VecDeque<Body>>,
     /// A sample of past messages for replay, in runs that allow duplicates.
@@ -165,6 +167,7 @@ impl Network {
             last_arrival: BTreeMap::new(),
             calls: BTreeMap::new(),
             stalled: BTreeSet::new(),
+            aborted: BTreeSet::new(),
             in_order: BTreeMap::new(),
             said: VecDeque::new(),
         }

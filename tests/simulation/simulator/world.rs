@@ -790,6 +790,7 @@ impl World {
                     self.call(id, to, (term, sequence, order), deadline);
                 }
                 Effect::Cancel(sequence) => self.network.cancel(id, sequence),
+                Effect::Abort(to) => self.abort_connection(id, to),
                 Effect::Answer(call, reply) => {
                     let CallId {
                         caller,
@@ -1070,6 +1071,9 @@ impl World {
         let is_open =
             [self.network.dialed(from, to), self.network.dialed(to, from)].contains(&Some(connection));
         let is_call = matches!(body, Body::Call { .. });
+        if is_call && self.network.aborted.contains(&connection) {
+            return;
+        }
         if !is_free && (!self.is_running(to, boot) || !(is_open || is_call || self.rng.one_in(3))) {
             return;
         }
@@ -1200,6 +1204,12 @@ impl World {
                 self.after(0, 50 * MS, Event::Dial { from: id, boot, to });
             }
         }
+    }
+
+    fn abort_connection(&mut self, from: u64, to: u64) {
+        let connection = self.network.dialed(from, to);
+        self.network.aborted.extend(connection);
+        self.break_connection(from, to, None);
     }
 
     /// Closes a connection. `by` is the end that closed it, which the other end can observe.

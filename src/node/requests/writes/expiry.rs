@@ -10,33 +10,20 @@
 //! oldest write of a backlog is always about to expire.
 //!
 //! The leader's own queue needs no such check, because no newer write overtakes one there.
+//!
+//! A node that ends its service gives up before the deadline. It then aborts the connection instead.
 
-use super::outbound::Pending;
-use crate::base::limits::ALLOWANCE_BYTES;
 use crate::kv::FeatureLevel;
 use crate::node::context::Context;
 use crate::raft::{NodeId, Ticks};
 
-/// The time on the leader's clock after which it must not take this write, which follows `backlog_bytes` in flight.
+/// The time on the leader's clock after which it must not take a write with this deadline.
 #[inline]
-pub(super) fn expires_at(
-    cx: &Context,
-    leader: NodeId,
-    pending: &Pending,
-    backlog_bytes: u64,
-) -> Option<Ticks> {
+pub(super) fn expires_at(cx: &Context, leader: NodeId, deadline: Ticks) -> Option<Ticks> {
     if cx.store.level() < FeatureLevel::V8 {
         return None;
     }
-    let mut end = cx.postponed(pending.deadline).max(pending.deadline);
-    // Such a node gives up earlier if it loses its leader. The first write that is held up then expires earlier too,
-    // which ends its stream. Only a write that any link carries at once may do so, or a busy link would carry each
-    // write twice.
-    if cx.store.delivers_at_least_once()
-        && !pending.is_retry
-        && backlog_bytes + pending.write.mutation().size_hint() as u64 <= ALLOWANCE_BYTES as u64
-    {
-        end = end.min(cx.now.ticks.after(cx.give_up_ms()));
-    }
-    cx.peers.received(leader)?.ticks(end)
+    cx.peers
+        .received(leader)?
+        .ticks(cx.postponed(deadline).max(deadline))
 }

@@ -11,7 +11,7 @@ use super::returns::{Abandoned, Returns};
 use crate::kv::{Code, FeatureLevel, Reply, Write};
 use crate::node::api::{Answers, Stamp};
 use crate::node::cluster::{Forward, check_size, lower_for};
-use crate::node::context::{Context, Host, Local};
+use crate::node::context::{Context, Host, Local, Service};
 use crate::node::links::link_closed;
 use crate::node::requests::errors::{covered_by_snapshot, never_sent, not_master, unconfirmed, unknown};
 use crate::node::requests::router::RETRY_MS;
@@ -31,8 +31,6 @@ pub struct Pending {
     /// The term in which it arrived, and whether this node led then.
     pub term: Term,
     pub was_on_leader: bool,
-    /// Whether it was in an earlier stream.
-    pub is_retry: bool,
     /// Whether its client has given up during an absence of this node, so that it must not be sent again.
     pub is_abandoned: bool,
 }
@@ -73,8 +71,6 @@ pub struct Attempt {
     /// Also identifies the call to the leader.
     number: u64,
     sent_at: Ticks,
-    /// The stream's `sent_bytes` before this write.
-    bytes_before: u64,
     state: State,
     /// Whether an installed snapshot may contain the write, so that its absence from the log proves nothing.
     is_covered: bool,
@@ -121,8 +117,6 @@ pub struct Outbound {
     leader: NodeId,
     phase: Phase,
     next_offset: u64,
-    /// The size of all writes that were forwarded in it.
-    sent_bytes: u64,
     /// Sorted by position, number and deadline alike.
     attempts: VecDeque<Attempt>,
     /// The highest position of this stream that was applied here.
@@ -149,7 +143,6 @@ impl Outbound {
             leader,
             phase: Phase::Open,
             next_offset: 0,
-            sent_bytes: 0,
             attempts: VecDeque::new(),
             applied_position: None,
             requested_in: Term(0),
@@ -209,11 +202,7 @@ impl Outbound {
             kind: pending.kind,
             is_pinned: pending.write.is_pinned(),
         };
-        let backlog_bytes = self
-            .attempts
-            .front()
-            .map_or(0, |first| self.sent_bytes - first.bytes_before);
-        let expiry = expires_at(cx, self.leader, pending, backlog_bytes);
+        let expiry = expires_at(cx, self.leader, pending.deadline);
         let request = match lower_for(cx, self.leader, &pending.write)? {
             Forward::Unchanged if pending.write.mutation().is_oversized() => {
                 let Some(request) = self.encode_in_background(cx, header, expiry, pending, host) else {
@@ -260,13 +249,8 @@ impl Outbound {
     #[inline]
     pub fn push(&mut self, cx: &Context, number: u64, pending: Pending) {
         self.next_offset += 1;
-        let bytes_before = self.sent_bytes;
-        if self.leader != cx.raft.id() {
-            self.sent_bytes += pending.write.mutation().size_hint() as u64;
-        }
         self.attempts.push_back(Attempt {
             pending,
-            bytes_before,
             since: cx.now.at,
             number,
             sent_at: self
@@ -479,7 +463,7 @@ impl Outbound {
     /// Consumes a stream that has ended. Returns the writes to send again, in order, and fails the others.
     pub fn into_retries(self, host: &mut impl Host) -> Vec<Pending> {
         let mut retries = Vec::new();
-        for mut attempt in self.attempts {
+        for attempt in self.attempts {
             host.cancel(attempt.number);
             if attempt.is_covered && attempt.state != State::Returned {
                 attempt.pending.local.reply(covered_by_snapshot());
@@ -497,7 +481,6 @@ impl Outbound {
                 };
                 attempt.pending.local.reply(Reply::error(Code::TryAgain, text));
             } else {
-                attempt.pending.is_retry = true;
                 retries.push(attempt.pending);
             }
         }
@@ -522,6 +505,10 @@ impl Outbound {
                 continue;
             }
             let is_forwarded = attempt.state == State::Sent && self.leader != cx.raft.id();
+            // It has not expired, and could still undo what its client now writes through other nodes.
+            if is_forwarded && cx.service == Service::Ended {
+                host.abort_connection(self.leader);
+            }
             if (is_forwarded || index.is_some()) && attempt.pending.write.is_pop() {
                 let (write, term, position) = (attempt.pending.write, self.term, attempt.pending.position);
                 returns.watch(

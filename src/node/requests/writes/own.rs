@@ -182,7 +182,6 @@ impl OwnWrites {
             local,
             term: cx.raft.term(),
             was_on_leader: cx.raft.is_leader(),
-            is_retry: false,
             is_abandoned: false,
         };
         self.next_position += 1;
