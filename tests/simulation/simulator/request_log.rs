@@ -35,6 +35,8 @@ pub struct Record {
     pub node: u64,
     command: String,
     pub kind: Kind,
+    /// Whether it may wait for ever on a healthy member.
+    pub is_endless: bool,
     /// When it was sent, or when the last request before it on its connection succeeded, whichever is later.
     pub since: u64,
     pub ended_at: Option<u64>,
@@ -87,13 +89,13 @@ impl RequestLog {
 
 impl Recorder {
     pub fn on_send(&self, request: &Request, has_slow_link: bool) {
-        let kind = match request.blocking_timeout_ms() {
-            Some(0) => Kind::Blocking { timeout_ms: 0 },
+        let timeout_ms = request.blocking_timeout_ms();
+        let kind = match timeout_ms {
             _ if has_slow_link || request.may_take_minutes() => Kind::Untimed,
             Some(timeout_ms) => Kind::Blocking { timeout_ms },
             None => Kind::Single,
         };
-        self.push(&request.command[0], kind);
+        self.push(&request.command[0], kind, timeout_ms == Some(0));
     }
 
     /// The client has held its requests back until now, for the reply to `SELECT`.
@@ -125,7 +127,7 @@ impl Recorder {
 
     /// The node has closed the connection while no request was pending.
     pub fn on_idle_close(&self, error: &Reply) {
-        self.push("an idle connection", Kind::Untimed);
+        self.push("an idle connection", Kind::Untimed, false);
         self.on_reply(error);
     }
 
@@ -133,13 +135,14 @@ impl Recorder {
         self.log.lock().pending.remove(&self.connection);
     }
 
-    fn push(&self, command: &str, kind: Kind) {
+    fn push(&self, command: &str, kind: Kind, is_endless: bool) {
         let state = &mut *self.log.lock();
         let queue = state.pending.entry(self.connection).or_default();
         queue.push_back(Record {
             node: self.node,
             command: command.into(),
             kind,
+            is_endless,
             since: state.now,
             ended_at: None,
             error: None,
@@ -152,13 +155,6 @@ impl Recorder {
                 record.kind = Kind::Pipelined;
             }
         }
-    }
-}
-
-impl Record {
-    /// Whether it may wait for ever on a healthy member.
-    pub fn is_endless(&self) -> bool {
-        self.kind == Kind::Blocking { timeout_ms: 0 }
     }
 }
 
@@ -175,5 +171,23 @@ impl fmt::Debug for Record {
         self.error
             .iter()
             .try_for_each(|error| write!(f, ", with {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Such a link can even hold the reply to `SELECT`, so that the node has not received the request.
+    #[test]
+    fn a_wait_without_a_timeout_has_no_bound_on_a_slow_link() {
+        let log = RequestLog::default();
+        for has_slow_link in [false, true] {
+            log.recorder(1).on_send(&"BRPOP jobs 0".into(), has_slow_link);
+        }
+        assert_eq!(
+            Vec::from_iter(log.pending().iter().map(|one| (one.kind, one.is_endless))),
+            [(Kind::Blocking { timeout_ms: 0 }, true), (Kind::Untimed, true)]
+        );
     }
 }

@@ -75,7 +75,7 @@ impl World {
         let end = self.now + 2 * PROMOTION_US;
         loop {
             let (members, mut pending) = (self.members(), self.request_log.pending());
-            pending.retain(|record| !record.is_endless() || !members.contains(&record.node));
+            pending.retain(|record| !record.is_endless || !members.contains(&record.node));
             if pending.is_empty() && self.clients.list.iter().all(|client| client.waiting.is_none()) {
                 break;
             }
