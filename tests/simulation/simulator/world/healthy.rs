@@ -6,7 +6,7 @@
 use super::bounds::Bounds;
 use super::{Event, MS, Mark, Report, World};
 use crate::simulator::disk::End;
-use crate::simulator::node::{FEW_PENDING, Setup};
+use crate::simulator::node::Setup;
 
 pub(super) const NAME: &str = "a healthy cluster serves";
 
@@ -63,7 +63,7 @@ impl World {
     /// Whether a limit is too low for the workloads, or a preferred voter has yet to take over.
     fn needs_other_settings(&self) -> bool {
         let is_preferred = |id: &u64| self.nodes[id].priority > self.leader_priority();
-        self.setup.max_pending == FEW_PENDING
+        self.setup.max_pending < Setup::as_released().max_pending
             || self.setup.is_tight
             || self.setup.max_log_bytes < usize::MAX
             || self.setup.snapshot_log_bytes < self.least_snapshot_log_bytes()
