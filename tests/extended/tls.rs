@@ -2,13 +2,16 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use support::cluster::{Cluster, Host};
+use support::process::raise_file_limit;
 use support::wait::{SOON, wait_for, wait_until};
 use support::workload::put_eventually;
 use tempfile::TempDir;
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use crate::backup::tool;
 use crate::health::wait_for_status;
@@ -186,6 +189,51 @@ fn clients_use_tls_where_it_is_configured() {
     cluster.reload(1);
     cluster.told(1, &["not reloaded", "/no/such/file"]);
     assert_eq!(cli(&second, &["GET", "a"]), "1\n", "all stays as it was");
+}
+
+/// Opens all connections, and then sends the first message of a TLS handshake on each.
+fn start_handshakes(address: SocketAddr, count: usize) -> Vec<TcpStream> {
+    #[allow(deprecated)] // As in src/net/tls.rs.
+    let config = ClientConfig::builder()
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+    let mut session = ClientConnection::new(Arc::new(config), "node.example".try_into().unwrap()).unwrap();
+    let mut hello = Vec::new();
+    session.write_tls(&mut hello).unwrap();
+    let mut clients = Vec::from_iter((0..count).map(|_| TcpStream::connect(address).unwrap()));
+    for client in &mut clients {
+        client.set_read_timeout(Some(SOON)).unwrap();
+        client.write_all(&hello).unwrap();
+    }
+    clients
+}
+
+fn is_answered(mut client: &TcpStream) -> bool {
+    client.read(&mut [0]).is_ok_and(|bytes| bytes > 0)
+}
+
+#[test]
+fn a_burst_of_handshakes_causes_no_election() {
+    raise_file_limit();
+    let authority = Authority::new();
+    let tls = format!("client = {{ {} }}", authority.files());
+    let cluster = Cluster::builder(3).alone().set("tls", &tls).start();
+    let (leader, term) = (cluster.leader(), cluster.whole().term);
+    let clients = start_handshakes(cluster.client_address(leader), 2000);
+    assert!(clients.iter().all(is_answered));
+    assert_eq!(cluster.whole().term, term);
+}
+
+#[test]
+fn a_client_that_has_given_up_gets_no_handshake() {
+    let authority = Authority::new();
+    let tls = format!("client = {{ {} }}", authority.files());
+    let mut cluster = Cluster::builder(1).set("tls", &tls).start();
+    cluster.stop(1);
+    let clients = start_handshakes(cluster.client_address(1), 2);
+    clients[0].shutdown(Shutdown::Write).unwrap();
+    cluster.cont(1);
+    assert_eq!(Vec::from_iter(clients.iter().map(is_answered)), [false, true]);
 }
 
 #[test]

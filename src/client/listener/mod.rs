@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -197,26 +197,31 @@ async fn secure(service: &Service, tls: Option<Tls>, stream: TcpStream) -> Optio
     let Some(tls) = tls else {
         return Some(Stream::Plain(stream));
     };
-    let handshake = async {
-        let mut first = [0];
-        if stream.peek(&mut first).await? > 0 && first != [TLS] {
-            // A plaintext client could not read a TLS alert.
-            reject(
-                stream,
-                "this port requires TLS: use raftline cli --ca FILE, or enable TLS in your client",
-            )
-            .await;
-            return Ok(None);
-        }
-        tls.accept(stream).await.map(Some)
-    };
-    match service.pauses.timeout(HANDSHAKE_MAX, handshake).await? {
-        Ok(stream) => stream,
-        Err(error) => {
-            tracing::debug!(%error, "TLS handshake with a client failed");
-            None
-        }
+    let (pauses, start, mut first) = (&service.pauses, Instant::now(), [0]);
+    let peeked = pauses.timeout(HANDSHAKE_MAX, stream.peek(&mut first)).await?;
+    if matches!(peeked, Ok(1..)) && first != [TLS] {
+        // A plaintext client could not read a TLS alert.
+        reject(
+            stream,
+            "this port requires TLS: use raftline cli --ca FILE, or enable TLS in your client",
+        )
+        .await;
+        return None;
     }
+    let accept = async {
+        peeked?;
+        // A signature for a client that has given up would delay the others until they give up too.
+        if stream.ready(Interest::READABLE).await?.is_read_closed() {
+            return Err(io::Error::other("the client has closed the connection"));
+        }
+        tls.accept(stream).await
+    };
+    // The timeout continues only after the wait behind other handshakes.
+    let left = HANDSHAKE_MAX.saturating_sub(pauses.elapsed(start));
+    let secured = service.contenders.handshake(pauses.timeout(left, accept)).await?;
+    secured
+        .inspect_err(|error| tracing::debug!(%error, "TLS handshake with a client failed"))
+        .ok()
 }
 
 async fn reject(mut stream: TcpStream, why: &str) {

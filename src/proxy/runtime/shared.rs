@@ -16,7 +16,7 @@ use crate::proxy::discovery::{Discovery, Leader, Outage};
 use crate::proxy::relay::{Close, Notice};
 use crate::wire::link::Doubt;
 
-/// The connections that are being set up at once. Thousands of TLS handshakes would delay a node's heartbeats.
+/// The connections that are being set up at once. Thousands of TLS handshakes would time out in a node's queue.
 const DIALS_MAX: usize = 32;
 
 /// How long connecting and the TLS handshake may each take.
