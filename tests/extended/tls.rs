@@ -225,6 +225,7 @@ fn a_burst_of_handshakes_causes_no_election() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_client_that_has_given_up_gets_no_handshake() {
     let authority = Authority::new();
     let tls = format!("client = {{ {} }}", authority.files());

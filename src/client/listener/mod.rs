@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -24,7 +24,7 @@ use crate::net::{
 };
 
 use crate::base::limits::ALLOWANCE_BYTES;
-use crate::base::platform::{TcpInput, tcp_input};
+use crate::base::platform::{TcpInput, has_hung_up, tcp_input};
 use crate::client::protocol::codec::TLS;
 use crate::client::service::Service;
 use crate::client::{Ends, KEEPALIVE, StreamHooks, finish_serving, serve_stream};
@@ -211,7 +211,7 @@ async fn secure(service: &Service, tls: Option<Tls>, stream: TcpStream) -> Optio
     let accept = async {
         peeked?;
         // A signature for a client that has given up would delay the others until they give up too.
-        if stream.ready(Interest::READABLE).await?.is_read_closed() {
+        if has_hung_up(&stream) {
             return Err(io::Error::other("the client has closed the connection"));
         }
         tls.accept(stream).await
