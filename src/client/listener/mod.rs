@@ -218,7 +218,7 @@ async fn secure(service: &Service, tls: Option<Tls>, stream: TcpStream) -> Optio
     };
     // The timeout continues only after the wait behind other handshakes.
     let left = HANDSHAKE_MAX.saturating_sub(pauses.elapsed(start));
-    let secured = service.contenders.handshake(pauses.timeout(left, accept)).await?;
+    let secured = service.handshakes.run(pauses.timeout(left, accept)).await?;
     secured
         .inspect_err(|error| tracing::debug!(%error, "TLS handshake with a client failed"))
         .ok()

@@ -8,6 +8,7 @@ pub(super) mod budget;
 pub(super) mod counters;
 pub(super) mod denials;
 pub(super) mod departures;
+mod handshakes;
 mod history;
 mod monitors;
 pub(super) mod options;
@@ -85,6 +86,7 @@ pub struct Service {
     /// What pipelines have reserved for the replies to their requests in flight.
     pub(super) reserved_replies: budget::Budget,
     pub(super) contenders: quantum::Contenders,
+    pub(super) handshakes: handshakes::Handshakes,
     pub(super) users: Arc<Users>,
     failed_logins: audit::FailedLogins,
     pub(super) denials: denials::Denials,
@@ -139,6 +141,7 @@ impl Service {
             counters: Counters::new(node.commands().lookups().clone()),
             node,
             contenders: quantum::Contenders::default(),
+            handshakes: handshakes::Handshakes::new(),
             options,
             commands,
             clients: Arc::default(),

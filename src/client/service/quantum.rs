@@ -3,24 +3,16 @@
 //! A connection that waits for the node yields anyway. One that can reply by itself, to a pipeline of PING or of queued
 //! commands, would run for as long as its socket has input, and delay heartbeats. It therefore charges its work to a
 //! quantum, and yields when that is spent. The more connections are waiting for their next quantum, the shorter it is.
-//!
-//! A TLS handshake cannot yield during a signature, which can take milliseconds. All handshakes therefore share one
-//! budget for each round. Those that have begun get more, so that they end before their clients give up.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use futures::{pending, poll};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
 /// The time that all busy connections share in one round over the tasks.
 const ROUND_NS: u64 = 32_000_000;
-
-/// A TLS handshake begins only while all have taken less than this in such a round. It continues up to twice that.
-const HANDSHAKES_NS: u64 = 12_000_000;
 
 /// The bounds of one quantum. With a shorter one, most of the time would go to system calls.
 const MIN_NS: u64 = 64_000;
@@ -42,9 +34,6 @@ pub(crate) struct Contenders {
     /// The number of those that have spent their quantum and wait for the next.
     waiting: AtomicU64,
     ignores_time: bool,
-    /// The time of all handshakes so far, and its value at the start of this round.
-    handshakes_ns: AtomicU64,
-    earlier_handshakes_ns: AtomicU64,
 }
 
 /// The work that one connection has done since it last yielded.
@@ -70,37 +59,6 @@ impl Contenders {
         Quantum {
             contenders: self,
             used_ns: 0,
-        }
-    }
-
-    /// Runs a TLS handshake, but polls it only while this round has time left for handshakes.
-    pub(crate) async fn handshake<T>(&self, handshake: impl Future<Output = T>) -> T {
-        let (mut handshake, mut budget_ns) = (pin!(handshake), HANDSHAKES_NS);
-        loop {
-            self.await_time_for_handshakes(budget_ns).await;
-            budget_ns = 2 * HANDSHAKES_NS;
-            let start = Instant::now();
-            let step = poll!(&mut handshake);
-            let took_ns = start.elapsed().as_nanos() as u64;
-            self.handshakes_ns.fetch_add(took_ns, Ordering::Relaxed);
-            match step {
-                Poll::Ready(result) => return result,
-                Poll::Pending => pending!(),
-            }
-        }
-    }
-
-    async fn await_time_for_handshakes(&self, budget_ns: u64) {
-        let total_ns = || self.handshakes_ns.load(Ordering::Relaxed);
-        let earlier = &self.earlier_handshakes_ns;
-        loop {
-            let earlier_ns = earlier.load(Ordering::Relaxed);
-            if total_ns() < earlier_ns + budget_ns {
-                return;
-            }
-            yield_now().await;
-            // Of the handshakes that have yielded in a round, only the first to return starts the next one.
-            let _ = earlier.compare_exchange(earlier_ns, total_ns(), Ordering::Relaxed, Ordering::Relaxed);
         }
     }
 
@@ -173,55 +131,7 @@ impl Quantum<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use tokio::sync::oneshot;
-    use tokio::task::JoinSet;
-
     use super::*;
-
-    #[tokio::test]
-    async fn other_tasks_run_between_the_steps_of_many_handshakes() {
-        const COUNT: u64 = 40;
-        let (contenders, steps) = (Arc::new(Contenders::default()), Arc::new(AtomicU64::new(0)));
-        let mut handshakes = JoinSet::new();
-        for _ in 0..COUNT {
-            let (contenders, steps) = (Arc::clone(&contenders), Arc::clone(&steps));
-            let handshake = async move {
-                for _ in 0..2 {
-                    std::thread::sleep(Duration::from_nanos(HANDSHAKES_NS / 4));
-                    steps.fetch_add(1, Ordering::Relaxed);
-                    yield_now().await;
-                }
-            };
-            handshakes.spawn(async move { contenders.handshake(handshake).await });
-        }
-        let other = tokio::spawn(async move {
-            let (mut seen, mut most) = (0, 0);
-            while seen < 2 * COUNT {
-                let now = steps.load(Ordering::Relaxed);
-                (seen, most) = (now, most.max(now - seen));
-                yield_now().await;
-            }
-            most
-        });
-        // Its turn can be the first of one round and the last of the next.
-        let most = other.await.unwrap();
-        assert!(most <= 2 * 8, "{most} steps in a row");
-        handshakes.join_all().await;
-    }
-
-    #[tokio::test]
-    async fn a_handshake_that_has_begun_goes_before_new_ones() {
-        let contenders = Contenders::default();
-        let (send, receive) = oneshot::channel();
-        let mut begun = pin!(contenders.handshake(receive));
-        assert!(poll!(&mut begun).is_pending());
-        contenders.handshakes_ns.store(HANDSHAKES_NS, Ordering::Relaxed);
-        send.send(()).unwrap();
-        assert!(poll!(pin!(contenders.handshake(async {}))).is_pending());
-        assert!(poll!(begun).is_ready());
-    }
 
     #[test]
     fn the_quantum_shrinks_as_more_connections_wait_for_one() {
