@@ -220,21 +220,26 @@ fn a_burst_of_handshakes_causes_no_election() {
     let cluster = Cluster::builder(3).alone().set("tls", &tls).start();
     let (leader, term) = (cluster.leader(), cluster.whole().term);
     let clients = start_handshakes(cluster.client_address(leader), 2000);
-    assert!(clients.iter().all(is_answered));
+    let (last, others) = clients.split_last().unwrap();
+    assert!(others[..300].iter().all(is_answered));
+    // It has seconds of the queue ahead of it.
+    last.shutdown(Shutdown::Write).unwrap();
+    assert!(others[300..].iter().all(is_answered));
+    #[cfg(target_os = "linux")]
+    assert!(!is_answered(last), "a client that has given up gets no signature");
     assert_eq!(cluster.whole().term, term);
 }
 
 #[test]
-#[cfg(target_os = "linux")]
-fn a_client_that_has_given_up_gets_no_handshake() {
+fn a_probe_that_half_closes_gets_a_response() {
     let authority = Authority::new();
     let tls = format!("client = {{ {} }}", authority.files());
     let mut cluster = Cluster::builder(1).set("tls", &tls).start();
     cluster.stop(1);
-    let clients = start_handshakes(cluster.client_address(1), 2);
+    let clients = start_handshakes(cluster.client_address(1), 1);
     clients[0].shutdown(Shutdown::Write).unwrap();
     cluster.cont(1);
-    assert_eq!(Vec::from_iter(clients.iter().map(is_answered)), [false, true]);
+    assert!(is_answered(&clients[0]));
 }
 
 #[test]

@@ -208,10 +208,12 @@ async fn secure(service: &Service, tls: Option<Tls>, stream: TcpStream) -> Optio
         .await;
         return None;
     }
+    // A probe can half-close after its first message, and still read the response.
+    let had_closed = has_hung_up(&stream);
     let accept = async {
         peeked?;
-        // A signature for a client that has given up would delay the others until they give up too.
-        if has_hung_up(&stream) {
+        // A signature for a client that has given up in the queue would delay the others until they give up too.
+        if !had_closed && has_hung_up(&stream) {
             return Err(io::Error::other("the client has closed the connection"));
         }
         tls.accept(stream).await
