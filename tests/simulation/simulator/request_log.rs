@@ -39,6 +39,8 @@ pub struct Record {
     pub is_endless: bool,
     /// When it was sent, or when the last request before it on its connection succeeded, whichever is later.
     pub since: u64,
+    /// When the request before it on its connection got any reply, or 0 if that was before it was sent.
+    pub previous_reply_at: u64,
     pub ended_at: Option<u64>,
     pub error: Option<Error>,
 }
@@ -118,8 +120,11 @@ impl Recorder {
             record.error = Some(error.clone());
         }
         match queue.front_mut() {
-            Some(next) if record.error.is_none() || record.kind == Kind::Untimed => next.since = state.now,
-            Some(next) => next.since = next.since.max(record.since),
+            Some(next) => {
+                let is_progress = record.error.is_none() || record.kind == Kind::Untimed;
+                next.since = next.since.max(if is_progress { state.now } else { record.since });
+                next.previous_reply_at = state.now;
+            }
             None => _ = state.pending.remove(&self.connection),
         }
         state.ended.push(record);
@@ -144,6 +149,7 @@ impl Recorder {
             kind,
             is_endless,
             since: state.now,
+            previous_reply_at: 0,
             ended_at: None,
             error: None,
         });
@@ -176,7 +182,25 @@ impl fmt::Debug for Record {
 
 #[cfg(test)]
 mod tests {
+    use raftline::kv::Code;
+
     use super::*;
+
+    #[test]
+    fn only_a_success_restarts_the_time_of_the_next_request() {
+        let log = RequestLog::default();
+        let recorder = log.recorder(1);
+        (0..3).for_each(|_| recorder.on_send(&"GET key".into(), false));
+        for (now, reply, since) in [
+            (5, Reply::Ok, 5),
+            (9, Reply::error(Code::ClusterDown, "no leader"), 5),
+        ] {
+            log.set_time(now);
+            recorder.on_reply(&reply);
+            let next = &log.pending()[0];
+            assert_eq!((next.since, next.previous_reply_at), (since, now));
+        }
+    }
 
     /// Such a link can even hold the reply to `SELECT`, so that the node has not received the request.
     #[test]

@@ -118,13 +118,20 @@ impl World {
 
     /// Overlapping faults have only this bound: a node that has known no leader since a request arrived ends it within
     /// two timeouts. For a blocking command, each is at least what the manual counts as an election.
+    ///
+    /// A node buffers stalled pipelines in a 32nd of its free memory, and the timeout of further requests starts when
+    /// it reads them. The simulated limit on resident memory leaves next to no such buffer, so the time then counts
+    /// from the previous reply.
     fn check_leaderless(&self, record: &Record) {
         let mut timeout_ms = self.setup.request_timeout_ms;
         if matches!(record.kind, Kind::Blocking { .. }) {
             timeout_ms = timeout_ms.max(self.setup.election_timeout_ms * 5 / 2);
         }
         let limit_us = slowest_us(2 * timeout_ms * MS, self.setup.drift_max_ppm);
-        let waited_us = self.waited_us(record);
+        let mut waited_us = self.waited_us(record);
+        if self.setup.resident_limit_bytes > 0 {
+            waited_us = waited_us.min(record.ended_at.unwrap_or(self.now) - record.previous_reply_at);
+        }
         assert!(
             record.kind == Kind::Untimed
                 || self.nodes[&record.node].led_at >= record.since
