@@ -115,11 +115,14 @@ impl Waiting {
         self.heard.iter().any(|(_, reply)| has_text(reply))
     }
 
-    /// Whether a register's reply that is not collected yet is `OOM`.
+    /// Whether a register's reply that is not collected yet is `OOM`, other than [`CACHED_REPLIES_FULL`].
     pub fn lacks_memory(&self) -> bool {
-        let is_oom =
-            |heard: &_| matches!(heard, (Asked::Register(_), Reply::Error(error)) if error.code == Code::Oom);
-        self.heard.iter().any(is_oom)
+        self.heard.iter().any(|heard| match heard {
+            (Asked::Register(_), Reply::Error(error)) => {
+                error.code == Code::Oom && !error.text.contains(CACHED_REPLIES_FULL)
+            }
+            _ => false,
+        })
     }
 
     /// Records a value written by a request that was never retried.
@@ -589,6 +592,10 @@ impl Wish {
         }
     }
 }
+
+/// Part of the error once the replies cached for `ONCE` and `SEQ` take half of `maxmemory`. None expires in a run, so a
+/// long run with a small `maxmemory` reaches that limit.
+pub const CACHED_REPLIES_FULL: &str = "have reached their share of maxmemory";
 
 /// Two keys that the history treats as one register. Only transactions write them, with the same value for both.
 const PAIR: &str = "pair";

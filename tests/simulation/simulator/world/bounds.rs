@@ -9,16 +9,18 @@ use raftline::kv::{Code, Error};
 
 use super::serving::TIMER_DELAY_MS;
 use super::{MS, World};
+use crate::simulator::clients::CACHED_REPLIES_FULL;
 use crate::simulator::connection::is_end;
 use crate::simulator::node::slowest_us;
 use crate::simulator::request_log::{Kind, Record};
 
 /// Parts of the errors that the workloads provoke, and that depend only on the data.
-const DATA_ERRORS: [&str; 4] = [
+const DATA_ERRORS: [&str; 5] = [
     "there is no lease",
     "a lease id must be",
     "BUSYGROUP",
     "equal or smaller",
+    CACHED_REPLIES_FULL,
 ];
 
 /// Part of the error for a stale read on a node that has applied nothing yet.
