@@ -60,12 +60,14 @@ fn a_million_ids_are_pushed_beside_other_data() {
     }
 }
 
+/// The request counts 26 MB. The data leaves 32 to 38, depending on the program's resident pages and on fragmentation.
+/// It would not fit if it also counted a copy of the map, which has 14 MB.
 #[test]
 #[ignore = "slow"]
 fn one_request_deletes_all_keys() {
-    let cluster = with_values(190_000, 200);
+    let cluster = with_values(175_000, 200);
     let keys = cluster.call(cluster.follower(), "KEYS key:*").into_texts();
-    assert_eq!(call(&cluster, &format!("DEL {}", keys.join(" ")), resp), "190000");
+    assert_eq!(call(&cluster, &format!("DEL {}", keys.join(" ")), resp), "175000");
     assert_all_fit(&cluster);
 }
 
