@@ -17,7 +17,7 @@ use support::sidecar::Sidecar;
 use support::wait::{SOON, wait_for};
 
 use self::clients::{Clients, succeed};
-use self::scenario::{KEYS, Scenario, Step, TTLS, Unit, args};
+use self::scenario::{Form, KEYS, Scenario, Step, TTLS, Unit, args};
 use crate::compare::shown;
 use crate::server::{Redis, Version};
 use crate::{number, proxy_if_requested};
@@ -26,6 +26,9 @@ const NODES: usize = 3;
 
 /// A failing run stops after this many differences.
 const DIFFERENCES_MAX: usize = 8;
+
+/// A node and the leader each count a waiter's time in whole milliseconds, so closer waits can be served in any order.
+const WAITS_APART: Duration = Duration::from_millis(3);
 
 /// Reads all of the key `%`, whatever its type.
 const STATE: &str =
@@ -208,6 +211,9 @@ impl Run {
         let separator = if step.is_pipelined { " | " } else { ", then " };
         let units = Vec::from_iter(step.units.iter().map(Unit::shown)).join(separator);
         self.transcript += &format!("{}> {units}\n", step.client);
+        if !self.raftline.waiting.is_empty() && step.units.iter().any(|unit| unit.form == Form::Wait) {
+            std::thread::sleep(WAITS_APART);
+        }
         let sent = self.send(step);
         let served = [
             self.redis.settle(),
