@@ -23,8 +23,9 @@ const DATA_ERRORS: [&str; 5] = [
     CACHED_REPLIES_FULL,
 ];
 
-/// Part of the error for a stale read on a node that has applied nothing yet.
-const NO_STATE: &str = "has no state yet";
+/// Parts of the errors of a node that catches up after a restart: for a stale read before it has applied anything, and
+/// for the requests in flight when it installs the leader's snapshot.
+const RESTART_ERRORS: [&str; 2] = ["has no state yet", "a snapshot replaced the"];
 
 /// What the clients of one node may see. Time in which its process is paused does not count.
 #[derive(Clone, Copy)]
@@ -36,7 +37,7 @@ pub(super) struct Bounds {
     pub(super) blocking_ms: u64,
     pub(super) errors: &'static [Code],
     pub(super) may_close: bool,
-    pub(super) may_lack_state: bool,
+    pub(super) may_restart: bool,
 }
 
 /// A phase in which each member has bounds.
@@ -65,7 +66,7 @@ impl Bounds {
         let says = |text: &str| error.to_string().contains(text);
         self.errors.contains(&error.code)
             || DATA_ERRORS.into_iter().any(says)
-            || self.may_lack_state && says(NO_STATE)
+            || self.may_restart && RESTART_ERRORS.into_iter().any(says)
     }
 }
 

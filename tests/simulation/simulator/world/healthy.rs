@@ -16,7 +16,7 @@ pub(super) const BOUNDS: Bounds = Bounds {
     blocking_ms: 250,
     errors: &[],
     may_close: false,
-    may_lack_state: false,
+    may_restart: false,
 };
 
 /// Longer than the time after which an unconfirmed pop returns.

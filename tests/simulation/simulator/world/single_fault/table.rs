@@ -46,10 +46,11 @@ const ARRIVAL_MS: u64 = TIMEOUT_MS / 16;
 /// Every request succeeds within the timeout.
 const SERVED: Bounds = served_within(TIMEOUT_MS);
 
-/// A killed node loses its connections. After its restart, stale reads fail until it has a state.
+/// A killed node loses its connections. After its restart, stale reads fail until it has a state, and a snapshot can
+/// fail requests, as `docs/reference/errors.md` says.
 const RESTARTED: Bounds = Bounds {
     may_close: true,
-    may_lack_state: true,
+    may_restart: true,
     ..SERVED
 };
 
@@ -68,7 +69,7 @@ const fn served_within(write_ms: u64) -> Bounds {
         blocking_ms: 2 * write_ms + TIMER_DELAY_MS,
         errors: &[],
         may_close: false,
-        may_lack_state: false,
+        may_restart: false,
     }
 }
 
