@@ -48,7 +48,7 @@ use std::collections::btree_map::OccupiedEntry;
 
 use raftline::base::rng::Rng;
 use raftline::node::SnapshotEvent;
-use raftline::raft::{Envelope, LeaseEnvelope, Message, NodeId, RoleName, Term};
+use raftline::raft::{Envelope, Index, LeaseEnvelope, Message, NodeId, RoleName, Term};
 use raftline::transport::{CallError, Event as Peer, Members, Notice, Refusal, Release};
 
 use crate::simulator::checker::{self, Checker};
@@ -1361,6 +1361,14 @@ impl World {
             node.limit_free_space(u64::MAX);
             self.release_disk(id);
             self.resume(id);
+        }
+    }
+
+    /// An entry that a node applies in the background takes a random time, which can exceed the request timeout. That
+    /// is a fault, and [`Self::calm_down`] does not end it, so a scenario that expects no errors must turn it off.
+    fn allow_slow_entries(&mut self, is_allowed: bool) {
+        for node in self.nodes.values_mut() {
+            node.entry_cost = (!is_allowed).then_some((Index(0), 0));
         }
     }
 

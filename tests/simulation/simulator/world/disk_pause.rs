@@ -8,7 +8,6 @@ use raftline::base::rng::Rng;
 use raftline::kv::{Code, FeatureLevel, Reply};
 
 use super::{MS, Mark, World};
-use crate::simulator::network::STALL_MAX_US;
 
 /// Shorter than in production, so that the hangs among the faults can exceed it.
 const WAIT_MS: u64 = 8000;
@@ -29,8 +28,8 @@ impl World {
         if !rng.one_in(2) || !is_plain || self.readers.store().level() < FeatureLevel::V6 {
             return;
         }
-        (self.network.may_stall, self.network.style.is_tcp) = (false, true);
-        self.run_until(self.now + STALL_MAX_US);
+        self.allow_slow_entries(false);
+        self.stabilize_network();
         self.agree();
         let push = format!("RPUSH paused{}", " job".repeat(members.len()));
         if let Some(leader) = self.newest_leader()
@@ -52,6 +51,7 @@ impl World {
             );
         }
         self.agree();
+        self.allow_slow_entries(true);
     }
 
     /// Returns how many pops received a job.

@@ -131,9 +131,7 @@ impl World {
         let first = self.checker.invariants.commit_index();
         self.send_slow_entries(first);
         self.restart_preferred_voter(first);
-        self.nodes
-            .values_mut()
-            .for_each(|node| node.entry_cost = Some((Index(0), 0)));
+        self.allow_slow_entries(false);
         self.send_large_write();
         self.agree();
     }

@@ -3,7 +3,6 @@
 //! Each phase begins with empty queues and histories. So a fault in one explains no lost or repeated job in the next.
 
 use raftline::kv::{FeatureLevel, Reply};
-use raftline::raft::Index;
 
 use super::operator::PROMOTION_US;
 use super::{Event, Groups, MS, Report, World};
@@ -24,8 +23,8 @@ impl World {
     /// Starts every workload that the feature level allows on a cluster that has settled. None causes a fault.
     pub(super) fn start_workloads(&mut self) {
         let level = self.readers.store().level();
+        self.allow_slow_entries(false);
         for node in self.nodes.values_mut() {
-            node.entry_cost = Some((Index(0), 0));
             node.disk.snapshots_slower = 1;
             node.delay_next_scripts(0, 0);
         }

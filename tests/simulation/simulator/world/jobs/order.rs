@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 
 use raftline::kv::{FeatureLevel, Reply};
-use raftline::raft::Index;
 
 use super::{jobs_in, parse};
 use crate::simulator::connection::{Connection, Pending, Terms};
@@ -37,9 +36,7 @@ impl World {
         // A stall is a fault: a push can time out behind it without reaching the leader.
         let may_stall = std::mem::replace(&mut self.network.may_stall, false);
         // So is an entry that takes long to apply. After either, no write waits for that node for a request timeout.
-        self.nodes
-            .values_mut()
-            .for_each(|node| node.entry_cost = Some((Index(0), 0)));
+        self.allow_slow_entries(false);
         self.run_until(self.now + STALL_MAX_US + 2 * self.setup.request_timeout_ms * MS);
         self.race_timeouts();
         let [wait, push, empty] = KINDS[self.jobs.rng.below(3) as usize];
@@ -66,7 +63,7 @@ impl World {
             "order of waiters: an offer to a connected client of a healthy node was undone"
         );
         self.network.may_stall = may_stall;
-        self.nodes.values_mut().for_each(|node| node.entry_cost = None);
+        self.allow_slow_entries(true);
         self.settle_pops();
     }
 
