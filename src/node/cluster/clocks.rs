@@ -14,6 +14,9 @@
 //! ends at most 1% early, and a restart takes at most that lag from it. Cluster time that is over two seconds ahead
 //! is set back only after [`CORRECT_AFTER_MS`], because delayed reports make clocks look slow. A lone voter only
 //! undoes its own forward corrections. A paused node's log time keeps running, and late reports do not set it back.
+//!
+//! A node can win an election before its voters' reports arrive. If it has not verified its time since it started, it
+//! cannot know its lag, so it holds clients' writes until it has the reports. Members send them every second.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -101,6 +104,10 @@ impl ClockSync {
         cx.clock.slew(if slews { correction_ms } else { 0 });
         if let Some(agreed) = agreed.filter(|_| cx.raft.is_leader()) {
             self.correct_time(cx, agreed.correction_ms(cx.cluster_time_ms(), 0));
+        }
+        if agreed.is_some() && cx.clock.is_established() {
+            // Only a leader can record a lag.
+            cx.clock.is_verified = cx.raft.is_leader() || correction_ms <= LAG_MAX_MS;
         }
     }
 

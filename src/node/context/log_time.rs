@@ -45,6 +45,8 @@ pub struct LogClock {
     is_established: bool,
     /// How far `log_time` is estimated to lag while it is not established.
     lag_ms: u64,
+    /// Whether the last comparison with the wall clocks of a majority has left no lag that the log does not record.
+    pub is_verified: bool,
 }
 
 impl LogClock {
@@ -54,6 +56,7 @@ impl LogClock {
             log_time: LogTime::new(store_ms, now),
             is_established: false,
             lag_ms: 0,
+            is_verified: false,
         }
     }
 

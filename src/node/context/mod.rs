@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::slot::SlotRange;
-use crate::kv::{self, EntryEncoder, Mutation, OriginTag, Store, TrialBudget, Write};
+use crate::kv::{self, EntryEncoder, FeatureLevel, Mutation, OriginTag, Store, TrialBudget, Write};
 use crate::node::links::Links;
 use crate::node::memory::Usage;
 use crate::raft::{EntryId, Index, NodeId, Payload, Raft, Term, Ticks};
@@ -237,13 +237,22 @@ impl Context {
     /// Whether a leader parks a request: while it transfers leadership, and until the cluster has an id. Pacing holds
     /// only writes, because under load one pause follows another, and an acceptance would become overdue.
     pub fn holds_request(&self, is_write: bool) -> bool {
-        self.raft.is_transferring() || !self.founding.is_done() || is_write && self.pauses_writes()
+        self.raft.is_transferring()
+            || !self.founding.is_done()
+            || is_write && (self.pauses_writes() || self.awaits_clocks())
+    }
+
+    /// Whether a leader may have a lag that the next restart would take from a new TTL. Level 1 cannot record a lag.
+    #[inline]
+    fn awaits_clocks(&self) -> bool {
+        !self.clock.is_verified && self.log_level() >= FeatureLevel::V2
     }
 
     /// Whether a leader takes the writes of streams. Otherwise they wait at their senders.
     pub fn accepts_streams(&self) -> bool {
         !self.raft.is_transferring()
             && self.founding.is_done()
+            && !self.awaits_clocks()
             && self.awaited_slots().is_none_or(|slots| slots == SlotRange::ALL)
     }
 

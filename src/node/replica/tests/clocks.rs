@@ -205,6 +205,44 @@ fn a_restart_does_not_take_earlier_lag_for_downtime() {
     }
 }
 
+/// Without reports, the first leader cannot know the first downtime. The second restart must not take it from the lock.
+#[test]
+fn a_leader_records_its_lag_before_its_first_write() {
+    for (n, is_forwarded) in [(3, false), (3, true), (5, false), (5, true)] {
+        let (mut world, leader) = World::with_leader(n, |_| {});
+        assert_eq!(world.reply(leader, Operation::Write(set("a", "v"))), Reply::Ok);
+        world.now.wall_ms += 100_000;
+        world.loses_reports = true;
+        world.restart_all();
+        let leader = world.wait_for_leader();
+        let id = if is_forwarded { leader % n + 1 } else { leader };
+        let mut inbox = world.ask(id, expiring("lock", Moment::In(LOCK_MS)));
+        let start = world.now.ticks;
+        while inbox.try_recv().is_err() {
+            let waited_ms = world.now.ticks.since(start);
+            assert!(waited_ms < 2000, "members report every second");
+            world.loses_reports = waited_ms < 300;
+            world.pass(10);
+        }
+        let until_ms = world.now.wall_ms as i64 + LOCK_MS;
+        world.loses_reports = false;
+        world.restart_all();
+        world.assert_expires("lock", until_ms, 0);
+    }
+}
+
+#[test]
+fn a_successor_that_has_compared_its_time_takes_writes_without_reports() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    world.pass(1100);
+    world.loses_reports = true;
+    world.pass(6000);
+    world.cut = vec![leader];
+    let successor = world.wait_for_leader();
+    let until_ms = world.lock(successor);
+    world.assert_expires("lock", until_ms, 0);
+}
+
 /// A follower that stayed ahead would shorten TTLs when it takes over.
 #[test]
 fn followers_adopt_the_log_time_of_a_leader_that_lags() {

@@ -292,6 +292,8 @@ struct World {
     legacy: Vec<u64>,
     /// Selects the Raft messages that the network loses.
     loses: fn(&Envelope) -> bool,
+    /// Whether it loses all reports.
+    loses_reports: bool,
     /// Whether calls to the leader stay in their senders' queues.
     holds_calls: bool,
 }
@@ -325,6 +327,7 @@ impl World {
             pinned: Vec::new(),
             legacy: Vec::new(),
             loses: |_| false,
+            loses_reports: false,
             holds_calls: false,
         };
         (1..=n).for_each(|id| world.start(id, &SimFs::new()));
@@ -548,7 +551,7 @@ impl World {
         let cut = self.cut.clone();
         let reaches = move |to: u64| connected.contains(&to) && !cut.contains(&id) && !cut.contains(&to);
         let news = news || !(sent.is_empty() && calls.is_empty() && answers.is_empty() && hashes.is_empty());
-        for (to, report) in reports {
+        for (to, report) in reports.into_iter().filter(|_| !self.loses_reports) {
             let is_legacy = self.legacy.contains(&id) || self.legacy.contains(&to.0);
             if let Some((machine, _)) = self.nodes.get_mut(&to.0).filter(|_| reaches(to.0) && !is_legacy) {
                 machine.on_report(NodeId(id), report);
