@@ -15,8 +15,8 @@
 //! is set back only after [`CORRECT_AFTER_MS`], because delayed reports make clocks look slow. A lone voter only
 //! undoes its own forward corrections. A paused node's log time keeps running, and late reports do not set it back.
 //!
-//! A node can win an election before its voters' reports arrive. If it has not verified its time since it started, it
-//! cannot know its lag, so it holds clients' writes until it has the reports. Members send them every second.
+//! A node can win an election before its voters' reports arrive. Unless it has verified its time as a follower, it then
+//! holds clients' writes until it has the reports and has recorded any lag. Members report every second.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -105,9 +105,8 @@ impl ClockSync {
         if let Some(agreed) = agreed.filter(|_| cx.raft.is_leader()) {
             self.correct_time(cx, agreed.correction_ms(cx.cluster_time_ms(), 0));
         }
-        if agreed.is_some() && cx.clock.is_established() {
-            // Only a leader can record a lag.
-            cx.clock.is_verified = cx.raft.is_leader() || correction_ms <= LAG_MAX_MS;
+        if let Some(agreed) = agreed.filter(|_| cx.clock.is_established()) {
+            cx.clock.is_verified = agreed.correction_ms(cx.cluster_time_ms(), 0) <= LAG_MAX_MS;
         }
     }
 

@@ -131,7 +131,7 @@ impl Outages {
 }
 
 fn is_blocked(cx: &Context) -> bool {
-    cx.is_stalled() || cx.raft.is_leader() && cx.raft.is_log_blocked()
+    cx.is_stalled() || cx.raft.is_leader() && (cx.raft.is_log_blocked() || cx.awaits_clocks())
 }
 
 /// What a node reports about its oldest pending write, which it sent to the leader at this time.

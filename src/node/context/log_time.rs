@@ -45,7 +45,8 @@ pub struct LogClock {
     is_established: bool,
     /// How far `log_time` is estimated to lag while it is not established.
     lag_ms: u64,
-    /// Whether the last comparison with the wall clocks of a majority has left no lag that the log does not record.
+    /// Whether the last comparison with the wall clocks of a majority has left no lag that the log does not record, and
+    /// this clock has not been set back since.
     pub is_verified: bool,
 }
 
@@ -76,6 +77,7 @@ impl LogClock {
     }
 
     pub fn establish(&mut self, time_ms: u64, now: Ticks) {
+        self.is_verified &= time_ms >= self.now_ms();
         self.log_time = LogTime::new(time_ms, now);
         (self.is_established, self.lag_ms) = (true, 0);
     }
@@ -93,6 +95,16 @@ impl LogClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clock_that_is_set_back_is_no_longer_verified() {
+        for (time_ms, is_verified) in [(999, false), (1000, true), (1001, true)] {
+            let mut clock = LogClock::new(Ticks(0), 1000);
+            clock.is_verified = true;
+            clock.establish(time_ms, Ticks(0));
+            assert_eq!(clock.is_verified, is_verified);
+        }
+    }
 
     #[test]
     fn a_correction_is_absorbed_at_the_same_rate_in_any_steps_and_never_overshoots() {

@@ -74,6 +74,8 @@ pub struct Context {
     pub configured_entry: EntryId,
     /// The host carries the messages of read leases, so `promises_lease` may enable them.
     pub has_read_leases: bool,
+    /// Whether the host is known to carry reports. An embedder's need not.
+    pub has_reports: bool,
     pub service: Service,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
@@ -104,6 +106,7 @@ impl Context {
             writes_paused_until: Ticks(0),
             configured_entry: EntryId::default(),
             has_read_leases: false,
+            has_reports: false,
             log_end: None,
             delays: Delays::default(),
             gaps: Gaps::default(),
@@ -235,7 +238,8 @@ impl Context {
     }
 
     /// Whether a leader parks a request: while it transfers leadership, and until the cluster has an id. Pacing holds
-    /// only writes, because under load one pause follows another, and an acceptance would become overdue.
+    /// only writes, because under load one pause follows another, and an acceptance would become overdue. The wait for
+    /// clocks does too, because only a write starts a TTL.
     pub fn holds_request(&self, is_write: bool) -> bool {
         self.raft.is_transferring()
             || !self.founding.is_done()
@@ -244,8 +248,8 @@ impl Context {
 
     /// Whether a leader may have a lag that the next restart would take from a new TTL. Level 1 cannot record a lag.
     #[inline]
-    fn awaits_clocks(&self) -> bool {
-        !self.clock.is_verified && self.log_level() >= FeatureLevel::V2
+    pub fn awaits_clocks(&self) -> bool {
+        !self.clock.is_verified && self.has_reports && self.log_level() >= FeatureLevel::V2
     }
 
     /// Whether a leader takes the writes of streams. Otherwise they wait at their senders.

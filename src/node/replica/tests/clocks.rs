@@ -110,6 +110,15 @@ impl World {
         self.wait_for_leader();
         self.pass(100);
     }
+
+    /// Returns the new leader, whose time lags by a downtime of 100 s.
+    fn restart_without_reports(&mut self) -> u64 {
+        assert_eq!(self.reply(1, Operation::Write(set("a", "v"))), Reply::Ok);
+        self.now.wall_ms += 100_000;
+        self.loses_reports = true;
+        self.restart_all();
+        self.wait_for_leader()
+    }
 }
 
 #[test]
@@ -209,26 +218,70 @@ fn a_restart_does_not_take_earlier_lag_for_downtime() {
 #[test]
 fn a_leader_records_its_lag_before_its_first_write() {
     for (n, is_forwarded) in [(3, false), (3, true), (5, false), (5, true)] {
-        let (mut world, leader) = World::with_leader(n, |_| {});
-        assert_eq!(world.reply(leader, Operation::Write(set("a", "v"))), Reply::Ok);
-        world.now.wall_ms += 100_000;
-        world.loses_reports = true;
-        world.restart_all();
-        let leader = world.wait_for_leader();
+        let (mut world, _) = World::with_leader(n, |_| {});
+        let leader = world.restart_without_reports();
         let id = if is_forwarded { leader % n + 1 } else { leader };
         let mut inbox = world.ask(id, expiring("lock", Moment::In(LOCK_MS)));
         let start = world.now.ticks;
-        while inbox.try_recv().is_err() {
+        while inbox.is_empty() {
             let waited_ms = world.now.ticks.since(start);
             assert!(waited_ms < 2000, "members report every second");
             world.loses_reports = waited_ms < 300;
             world.pass(10);
         }
+        assert!(matches!(
+            inbox.try_recv().unwrap().outcome,
+            Outcome::Reply(Reply::Ok)
+        ));
         let until_ms = world.now.wall_ms as i64 + LOCK_MS;
         world.loses_reports = false;
         world.restart_all();
         world.assert_expires("lock", until_ms, 0);
     }
+}
+
+#[test]
+fn a_leader_that_cannot_record_its_lag_during_a_transfer_keeps_waiting() {
+    let (mut world, _) = World::with_leader(3, |_| {});
+    let leader = world.restart_without_reports();
+    let (target, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    world.loses = |envelope| matches!(envelope.message, Message::TimeoutNow(_));
+    let _transfer = world.ask(leader, Operation::Transfer(Some(NodeId(target))));
+    world.pass(10);
+    let report = Report {
+        wall_ms: world.now.wall_ms,
+        ..Report::default()
+    };
+    world.machine(leader).on_report(NodeId(other), report);
+    world.pass(10);
+    let cx = &world.machine(leader).cx;
+    assert!(cx.raft.is_transferring() && cx.awaits_clocks());
+    world.pass(2000);
+    let cx = &world.machine(leader).cx;
+    assert!(!cx.awaits_clocks() && cx.store.clock_offset_ms() >= 100_000);
+}
+
+#[test]
+fn no_lease_ends_while_the_leader_waits_for_clocks() {
+    let (mut world, _) = World::with_leader(3, |_| {});
+    let granted = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 }));
+    let Reply::Integer(id) = granted else {
+        panic!("{granted:?}")
+    };
+    let leader = world.restart_without_reports();
+    world.pass(5000);
+    world.loses_reports = false;
+    world.pass(1100);
+    let renewal = Operation::Write(Command::RenewLease { id: id as u64 });
+    assert_eq!(world.reply(leader % 3 + 1, renewal), Reply::Integer(1000));
+}
+
+#[test]
+fn a_host_that_carries_no_reports_does_not_wait_for_clocks() {
+    let (mut world, _) = World::with_leader(3, |_| {});
+    let leader = world.restart_without_reports();
+    world.machine(leader).cx.has_reports = false;
+    assert_eq!(world.reply(leader, Operation::Write(set("b", "v"))), Reply::Ok);
 }
 
 #[test]

@@ -374,7 +374,7 @@ impl World {
             ..Settings::default()
         });
         self.nodes
-            .insert(id, (machine, Effects::new(id, incarnation, disk)));
+            .insert(id, (machine.with_reports(), Effects::new(id, incarnation, disk)));
     }
 
     fn now_at(&self, id: u64) -> Now {
