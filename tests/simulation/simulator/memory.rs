@@ -16,6 +16,8 @@ pub struct Memory {
     overhead_bytes: u64,
     resident_bytes: u64,
     due_us: u64,
+    /// When a measurement last exceeded the limit.
+    pub exceeded_at_us: Option<u64>,
 }
 
 impl Memory {
@@ -26,6 +28,7 @@ impl Memory {
             overhead_bytes: least_bytes / 16 * (1 + id % 2),
             resident_bytes: 0,
             due_us: 0,
+            exceeded_at_us: None,
         })
     }
 
@@ -43,6 +46,9 @@ impl Memory {
         let freed_bytes = self.resident_bytes.saturating_sub(used_bytes);
         self.resident_bytes =
             used_bytes + freed_bytes * RETURNED_ONE_IN.saturating_sub(periods) / RETURNED_ONE_IN;
+        if self.resident_bytes > self.limit_bytes {
+            self.exceeded_at_us = Some(now_us);
+        }
         unstable::add_memory_sample(inputs, self.resident_bytes, self.limit_bytes);
     }
 }

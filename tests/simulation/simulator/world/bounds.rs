@@ -112,10 +112,24 @@ impl World {
             "{name}: this error is not allowed: {record:?}"
         );
         if let Some(limit_ms) = bounds.limit_ms(record.kind) {
+            let limit_ms = limit_ms + self.memory_pause_ms(record);
             assert!(
                 waited_ms < limit_ms,
                 "{name}: a request has taken {waited_ms} ms, and may take {limit_ms}: {record:?}"
             );
+        }
+    }
+
+    /// A leader that is short of memory may pause writes for a quarter of the request timeout. The manual permits that
+    /// from 90% of its limit, where a cache stays, but this check does only above the limit.
+    fn memory_pause_ms(&self, record: &Record) -> u64 {
+        let pause_ms = self.setup.request_timeout_ms / 4;
+        let exceeded_at_us = self
+            .newest_leader()
+            .and_then(|id| self.nodes[&id].process.as_ref()?.memory.as_ref()?.exceeded_at_us);
+        match exceeded_at_us {
+            Some(at_us) if at_us + pause_ms * MS >= record.since => pause_ms,
+            _ => 0,
         }
     }
 
