@@ -1,7 +1,7 @@
 //! Holds every request to the time and the errors that the current phase allows.
 //!
-//! Bounds are numbers and error codes from the manual. They never depend on why a node was late, so if a check fails,
-//! fix the product or the manual.
+//! Bounds are numbers and error codes from the manual. They depend on the simulated conditions, and never on the node's
+//! own reason for a delay, so if a check fails, fix the product or the manual.
 
 use std::collections::BTreeMap;
 
@@ -121,7 +121,8 @@ impl World {
     }
 
     /// A leader that is short of memory may pause writes for a quarter of the request timeout. The manual permits that
-    /// from 90% of its limit, where a cache stays, but this check does only above the limit.
+    /// from 90% of its limit, where a cache stays, but this check does only above the limit. A record does not tell
+    /// reads from writes, so both get the time.
     fn memory_pause_ms(&self, record: &Record) -> u64 {
         let pause_ms = self.setup.request_timeout_ms / 4;
         let exceeded_at_us = self
