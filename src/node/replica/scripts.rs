@@ -33,7 +33,8 @@ impl<C> Replica<C> {
         self.write(write, kind, local, host);
     }
 
-    /// Accepts a script that may not write. It is a read, unless the leader has to cache its source.
+    /// Accepts a script that may not write. It is a read, unless the leader has to cache its source, or the
+    /// connection's earlier writes may have been sent at feature level 1: a read waits only for numbered writes.
     pub(super) fn read_script(
         &mut self,
         write: Arc<Write>,
@@ -42,7 +43,8 @@ impl<C> Replica<C> {
         in_flight: &mut InFlight,
         host: &mut impl Host<CallId = C>,
     ) {
-        if self.cx.store.runs_without_entry(&write) {
+        let can_await_writes = !in_flight.writes || self.own_writes.is_active();
+        if can_await_writes && self.cx.store.runs_without_entry(&write) {
             return self.query(ReadKind::Script(write), mode, local, in_flight);
         }
         let earlier = *in_flight;
