@@ -65,7 +65,9 @@ impl<C> Replica<C> {
     /// Runs after entries are applied, because they show which writes must be sent again.
     pub(super) fn advance_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.advance_queue(host);
-        self.own_writes.advance(&mut self.cx, self.router.pending(), host);
+        let has_direct_write =
+            || self.router.pending().has_local_write() || self.sequencer.has_direct_write();
+        self.own_writes.advance(&mut self.cx, has_direct_write, host);
         if !self.own_writes.returns.is_idle() {
             for (write, local) in self.own_writes.returns.next_round(&self.cx) {
                 self.write(write, WriteKind::Logged, local, host);

@@ -21,9 +21,9 @@ mod watches;
 
 use crate::kv::{Code, OfferId, Reply, Write};
 use crate::node::cluster::lower;
-use crate::node::context::{Context, Host};
+use crate::node::context::{Context, Host, Origin};
 use crate::node::feeds::Feeds;
-use crate::node::requests::{Admission, ParkedWrites, Proposal, Registrar};
+use crate::node::requests::{Admission, ParkedWrites, Proposal, Proposer, Registrar};
 use crate::node::scripts::{Run, Scripts, Services};
 use crate::raft::{EntryId, Ticks};
 use crate::wire::member::WriteDelay;
@@ -94,6 +94,12 @@ impl<C> Sequencer<C> {
     /// The size of the writes in the queue.
     pub fn bytes(&self) -> usize {
         self.queue.bytes()
+    }
+
+    /// Whether a client of this node waits for a write that it sent at feature level 1.
+    pub fn has_direct_write(&self) -> bool {
+        let mut proposers = self.queue.iter().map(|queued| &queued.proposal.proposer);
+        proposers.any(|proposer| matches!(proposer, Proposer::Direct(Origin::Local(_))))
     }
 
     /// The arrival of the first write.

@@ -1,7 +1,7 @@
 //! The queue in front of the log: each reason to wait, alone and with each other. Node 1 leads.
 
 use super::execution::SLOW;
-use super::scripts::{call, command, eval, submit};
+use super::scripts::{call, command, eval, run_worker, submit};
 use super::*;
 use crate::node::{Account, AnyOperation, Reservation};
 
@@ -342,4 +342,31 @@ fn a_write_that_times_out_in_the_queue_gets_busy_with_the_reason() {
         scene.pass(1000);
         assert_eq!(scene.world.reply(id, get("count")), Reply::Nil);
     }
+}
+
+#[test]
+fn pipelines_are_not_ordered_while_a_write_from_before_the_level_rose_is_queued() {
+    let mut world = World::new(3, |_| {});
+    world.machine(1).cx.settings.max_feature_level = Some(1);
+    world.wait_for_leader();
+    world.pass(200);
+    world.transfer_to(1);
+    world.pass(200);
+    world.paused_disks = vec![2, 3];
+    world.machine(1).cx.settings.max_feature_level = None;
+    world.passes_until("the leader raises the level", |world| {
+        world.nodes[&1].0.cx.log_level() == FeatureLevel::LATEST
+    });
+    assert_eq!(world.machine(1).cx.store.level(), FeatureLevel::BASE);
+    let mut script = submit(&mut world, 1, eval(SLOW));
+    world.paused_disks.clear();
+    world.pass(200);
+    assert_eq!(world.machine(1).cx.store.level(), FeatureLevel::LATEST);
+    assert_eq!(world.machine(1).sequencer.len(), 1);
+    assert!(!world.machine(1).orders_pipelines());
+
+    run_worker(&mut world, 1);
+    world.pass(200);
+    assert!(matches!(answer(&mut script), Some(Reply::Integer(_))));
+    assert!(world.machine(1).orders_pipelines());
 }

@@ -14,7 +14,6 @@ use crate::node::api::{Answers, Stage, Stages, abandoned_write};
 use crate::node::cluster::is_held_below;
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{never_sent, removed, too_many_parked};
-use crate::node::requests::pending::PendingWrites;
 use crate::node::requests::read_queue::WriteProgress;
 use crate::node::requests::router::RETRY_MS;
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
@@ -425,8 +424,9 @@ impl OwnWrites {
         }
     }
 
-    /// Parks the writes of a stream that has ended, and runs the timers.
-    pub fn advance<C>(&mut self, cx: &mut Context, direct: &PendingWrites<C>, host: &mut impl Host) {
+    /// Parks the writes of a stream that has ended, and runs the timers. `has_direct_write` tells whether a client of
+    /// this node waits for a write that was sent without a stream.
+    pub fn advance(&mut self, cx: &mut Context, has_direct_write: impl Fn() -> bool, host: &mut impl Host) {
         let now = cx.now.ticks;
         self.backoff.take_if(|(_, until)| *until <= now);
         for write in self
@@ -452,7 +452,7 @@ impl OwnWrites {
             }
         }
         if !self.is_active() {
-            self.choose_mode(cx, direct);
+            self.choose_mode(cx, has_direct_write);
         }
         if cx.raft.leader().is_none() && cx.raft.is_removed() {
             self.fail_parked(Ticks(u64::MAX), removed);
@@ -460,9 +460,9 @@ impl OwnWrites {
         self.fail_parked(cx.overdue(), || never_sent(cx));
     }
 
-    fn choose_mode<C>(&mut self, cx: &Context, direct: &PendingWrites<C>) {
+    fn choose_mode(&mut self, cx: &Context, has_direct_write: impl Fn() -> bool) {
         if cx.store.level() >= FeatureLevel::V2 {
-            if !direct.has_local_write() {
+            if !has_direct_write() {
                 self.mode = Mode::Streams;
             }
         } else if self.mode == Mode::Tentative && self.len() == self.parked.len() && self.is_at_level_1(cx) {

@@ -40,6 +40,10 @@ impl<T: AsRef<Write>> ParkedWrites<T> {
         self.bytes < PARKED_MAX_BYTES && later_bytes < cx.memory.ledger().queue_share(self.bytes)
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.items.iter().map(|(item, _)| item)
+    }
+
     pub fn front(&self) -> Option<&T> {
         self.items.front().map(|(item, _)| item)
     }
