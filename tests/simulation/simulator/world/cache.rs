@@ -53,7 +53,7 @@ pub struct Cache {
     value_bytes: u64,
     /// The attempts to make the database a cache, until one succeeds.
     settings: Option<Vec<Pending>>,
-    /// Each with whether a deposed leader lacked the feature level when it was sent.
+    /// Each with whether an outdated node lacked the feature level when it was sent.
     writes: Vec<(Pending, bool)>,
 }
 
@@ -185,7 +185,9 @@ impl World {
                     has_ttl,
                 ),
             );
-            self.cache.writes.push((pending, self.has_leader_below_level_4()));
+            self.cache
+                .writes
+                .push((pending, self.has_outdated_node_below_level_4()));
             if self.cache.resident_limit_bytes > 0 {
                 // Its node tells the others of this read.
                 self.submit(id, Request::from("STRLEN 0").in_database(DB));
@@ -194,15 +196,16 @@ impl World {
         self.at(self.lull_until.max(self.now + pause_us), Event::FillCache);
     }
 
-    /// A leader that is cut off may not know that its successor has raised the level.
-    fn has_leader_below_level_4(&self) -> bool {
+    /// A leader that is cut off, or a removed node that still follows it, may not know that its successor has raised
+    /// the level.
+    fn has_outdated_node_below_level_4(&self) -> bool {
         let mut machines = self
             .nodes
             .values()
             .filter_map(|node| Some(node.process.as_ref()?.machine()));
         machines.any(|machine| {
-            let is_deposed = machine.is_leader() && machine.raft().term() < self.newest_term();
-            is_deposed && machine.versions().level < FeatureLevel::V4
+            let is_outdated = machine.raft().leader().is_some() && machine.raft().term() < self.newest_term();
+            is_outdated && machine.versions().level < FeatureLevel::V4
         })
     }
 
@@ -237,14 +240,14 @@ impl World {
             keys.len()
         );
         let mut written: usize = 0;
-        for (key, (pending, has_deposed_leader)) in self.cache.writes.iter().enumerate() {
+        for (key, (pending, has_outdated_node)) in self.cache.writes.iter().enumerate() {
             match pending.reply() {
                 Some(Reply::List(_)) => written += 1,
                 Some(Reply::Error(error)) if error.code != Code::UnknownResult => {
                     assert!(
                         TEMPORARY.contains(&error.code)
                             || error.code == Code::Oom && self.setup.resident_limit_bytes > 0
-                            || *has_deposed_leader && error.text.contains("needs feature level"),
+                            || *has_outdated_node && error.text.contains("needs feature level"),
                         "a cache makes space: write {key} got {error}"
                     );
                     assert!(
