@@ -220,14 +220,28 @@ fn a_burst_of_handshakes_causes_no_election() {
     let cluster = Cluster::builder(3).alone().set("tls", &tls).start();
     let (leader, term) = (cluster.leader(), cluster.whole().term);
     let clients = start_handshakes(cluster.client_address(leader), 2000);
-    let (last, others) = clients.split_last().unwrap();
-    assert!(others[..300].iter().all(is_answered));
-    // It has seconds of the queue ahead of it.
-    last.shutdown(Shutdown::Write).unwrap();
-    assert!(others[300..].iter().all(is_answered));
-    #[cfg(target_os = "linux")]
-    assert!(!is_answered(last), "a client that has given up gets no signature");
+    assert!(clients.iter().all(is_answered));
     assert_eq!(cluster.whole().term, term);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_client_that_gives_up_in_the_queue_gets_no_signature() {
+    raise_file_limit();
+    let authority = Authority::new();
+    let tls = format!("client = {{ {} }}", authority.files());
+    let mut cluster = Cluster::builder(1).set("tls", &tls).start();
+    // A running node could keep up with the clients, and would then have no queue.
+    cluster.stop(1);
+    let clients = start_handshakes(cluster.client_address(1), 1000);
+    cluster.cont(1);
+    let (first, queued) = clients.split_at(50);
+    assert!(first.iter().all(is_answered));
+    for client in queued {
+        client.shutdown(Shutdown::Write).unwrap();
+    }
+    // The node answers those that it has reached meanwhile, and takes those that it has yet to accept for probes.
+    assert!(!queued.iter().all(is_answered));
 }
 
 #[test]
