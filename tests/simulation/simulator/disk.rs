@@ -261,7 +261,7 @@ pub struct Disk {
     /// The minimum and maximum duration of a job, and the factor by which snapshot jobs are slower.
     pub latency_us: (u64, u64),
     pub snapshots_slower: u64,
-    /// Overrides `latency_us` for the log lane.
+    /// Slow syncs: overrides `latency_us` for the log lane, except for the applied mark, which is not synced.
     pub log_latency_us: Option<(u64, u64)>,
     /// For each lane, the number of jobs before one hangs, and the length of the hang in microseconds.
     hangs: BTreeMap<Lane, (u64, u64)>,
@@ -518,12 +518,12 @@ impl Disk {
     /// Starts the lane's first job, or that job's next step.
     fn begin(&mut self, lane: Lane, now: u64, rng: &mut Rng) {
         self.due.remove(&lane);
-        if self.jobs.get(&lane).is_none_or(VecDeque::is_empty) {
+        let Some(job) = self.jobs.get(&lane).and_then(VecDeque::front) else {
             return;
-        }
+        };
         let (least, most) = self
             .log_latency_us
-            .filter(|_| lane == Lane::Log)
+            .filter(|_| lane == Lane::Log && !matches!(job, Job::MarkApplied(_)))
             .unwrap_or(self.latency_us);
         let slower = if lane == Lane::Snapshots {
             self.snapshots_slower
@@ -531,7 +531,7 @@ impl Disk {
             1
         };
         let mut duration = (least + rng.below(1 + most - least)) * slower;
-        if let Some(Job::StoreChunk(envelope)) = self.jobs[&lane].front()
+        if let Job::StoreChunk(envelope) = job
             && matches!(&envelope.message, Message::InstallSnapshot(chunk) if chunk.done)
         {
             duration += std::mem::take(&mut self.last_chunk_hang_us);
