@@ -263,6 +263,8 @@ pub struct Disk {
     pub snapshots_slower: u64,
     /// Slow syncs: overrides `latency_us` for the log lane, except for the applied mark, which is not synced.
     pub log_latency_us: Option<(u64, u64)>,
+    /// Whether a snapshot transfer sometimes has to start again.
+    pub drops_transfers: bool,
     /// For each lane, the number of jobs before one hangs, and the length of the hang in microseconds.
     hangs: BTreeMap<Lane, (u64, u64)>,
     /// Storing the last chunk of the next received snapshot takes this much longer.
@@ -316,6 +318,7 @@ impl Disk {
             latency_us: (0, 0),
             snapshots_slower: [1, 10, 100][rng.below(3) as usize],
             log_latency_us: None,
+            drops_transfers: true,
             hangs: BTreeMap::new(),
             last_chunk_hang_us: 0,
             chunk_bytes: setup.chunk_bytes,
@@ -743,7 +746,7 @@ impl Disk {
             panic!("a chunk");
         };
         let running = self.running.as_mut().expect("a process");
-        if rng.one_in(50) {
+        if rng.one_in(50) && self.drops_transfers {
             // Simulate the idle timeout.
             running.incoming.forget();
             running.outgoing.close();

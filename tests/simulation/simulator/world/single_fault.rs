@@ -70,6 +70,10 @@ fn start(seed: u64, nodes: u64, row: &Row, trace: bool) -> World {
     let cache = Cache::with_use(row.has_cache, Rng::new(rng.next_u64()));
     cache.limit(&mut setup);
     let mut world = World::without_faults(seed, nodes, setup, trace);
+    // A dropped snapshot transfer would be a second fault.
+    for node in world.nodes.values_mut() {
+        node.disk.drops_transfers = false;
+    }
     world.say(Mark::World, |world| format!("a new cluster: {:?}", world.setup));
     (world.jobs, world.cache) = (Jobs::new(seed, &world.setup), cache);
     world.clients.have_pair = true;
