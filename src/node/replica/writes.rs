@@ -10,8 +10,8 @@ use crate::kv::{Code, FeatureLevel, Reply, Write};
 use crate::node::context::{Host, Local, Origin, PeerRequest};
 use crate::node::links::link_closed;
 use crate::node::requests::{
-    Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error, disk_error,
-    never_sent, not_master, overload_error, undecodable,
+    DirectWrites, Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error,
+    disk_error, never_sent, not_master, overload_error, undecodable,
 };
 use crate::node::sequencer::{Decision, Parts, Sequencer};
 use crate::raft::{Term, Ticks};
@@ -29,7 +29,7 @@ impl<C> Replica<C> {
         if let Some(error) = error.or_else(|| self.overload_error()) {
             return local.reply(error);
         }
-        if self.own_writes.accepts(&self.cx) {
+        if self.own_writes.accepts(&self.cx) && !self.own_writes.must_overtake(&write) {
             if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, kind, local, host) {
                 self.propose(proposal, host);
             }
@@ -65,9 +65,12 @@ impl<C> Replica<C> {
     /// Runs after entries are applied, because they show which writes must be sent again.
     pub(super) fn advance_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.advance_queue(host);
-        let has_direct_write =
-            || self.router.pending().has_local_write() || self.sequencer.has_direct_write();
-        self.own_writes.advance(&mut self.cx, has_direct_write, host);
+        let direct = || match self.router.pending().has_local_write() {
+            true => DirectWrites::Pending,
+            false if self.sequencer.has_direct_write() => DirectWrites::Queued,
+            false => DirectWrites::None,
+        };
+        self.own_writes.advance(&mut self.cx, direct, host);
         if !self.own_writes.returns.is_idle() {
             for (write, local) in self.own_writes.returns.next_round(&self.cx) {
                 self.write(write, WriteKind::Logged, local, host);

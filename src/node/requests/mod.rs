@@ -23,6 +23,6 @@ pub use router::Router;
 pub use tracked::TrackedRequests;
 pub use transfers::Transfers;
 pub use writes::{
-    Header, InboundStreams, OwnWrites, ParkedWrites, Proposal, Proposer, StreamRequest, StreamResponse,
-    WriteKind,
+    DirectWrites, Header, InboundStreams, OwnWrites, ParkedWrites, Proposal, Proposer, StreamRequest,
+    StreamResponse, WriteKind,
 };

@@ -344,29 +344,85 @@ fn a_write_that_times_out_in_the_queue_gets_busy_with_the_reason() {
     }
 }
 
-#[test]
-fn pipelines_are_not_ordered_while_a_write_from_before_the_level_rose_is_queued() {
+/// Returns a cluster whose leader has appended the entry that raises the level from 1. It commits once the followers'
+/// disks resume.
+fn with_rising_level() -> World {
     let mut world = World::new(3, |_| {});
     world.machine(1).cx.settings.max_feature_level = Some(1);
     world.wait_for_leader();
     world.pass(200);
     world.transfer_to(1);
     world.pass(200);
+    assert_eq!(call(&mut world, 2, command(&["INCR", "n"])), Reply::Integer(1));
     world.paused_disks = vec![2, 3];
     world.machine(1).cx.settings.max_feature_level = None;
     world.passes_until("the leader raises the level", |world| {
         world.nodes[&1].0.cx.log_level() == FeatureLevel::LATEST
     });
     assert_eq!(world.machine(1).cx.store.level(), FeatureLevel::BASE);
-    let mut script = submit(&mut world, 1, eval(SLOW));
+    world
+}
+
+fn complete_the_rise(world: &mut World) {
     world.paused_disks.clear();
     world.pass(200);
-    assert_eq!(world.machine(1).cx.store.level(), FeatureLevel::LATEST);
+    for id in 1..=3 {
+        assert_eq!(world.machine(id).cx.store.level(), FeatureLevel::LATEST);
+    }
     assert_eq!(world.machine(1).sequencer.len(), 1);
+}
+
+#[test]
+fn pipelines_are_not_ordered_while_a_write_from_before_the_level_rose_is_queued() {
+    let mut world = with_rising_level();
+    let mut script = submit(&mut world, 1, eval(SLOW));
+    complete_the_rise(&mut world);
     assert!(!world.machine(1).orders_pipelines());
 
     run_worker(&mut world, 1);
     world.pass(200);
     assert!(matches!(answer(&mut script), Some(Reply::Integer(_))));
     assert!(world.machine(1).orders_pipelines());
+}
+
+#[test]
+fn a_script_from_before_the_level_rose_can_be_killed_through_its_node() {
+    for id in [1, 2] {
+        let mut world = with_rising_level();
+        let mut script = submit(&mut world, id, eval(SLOW));
+        complete_the_rise(&mut world);
+        let mut kill = submit(&mut world, id, command(&["SCRIPT", "KILL"]));
+        world.pass(200);
+        assert_eq!(answer(&mut kill), Some(Reply::Ok), "node {id}");
+        assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
+        assert!(world.machine(id).orders_pipelines());
+    }
+}
+
+#[test]
+fn the_leaders_write_behind_a_script_from_before_the_level_rose_gets_busy() {
+    let mut world = with_rising_level();
+    world.machine(1).cx.settings.execution_limits = Some((1 << 30, 30_000));
+    let mut script = submit(&mut world, 1, eval(SLOW));
+    complete_the_rise(&mut world);
+    let mut write = submit(&mut world, 1, command(&["INCR", "n"]));
+    world.pass(4100);
+    assert_eq!(code(answer(&mut write)), Some(Code::Busy));
+    assert_eq!(answer(&mut script), None);
+}
+
+#[test]
+fn a_write_stays_behind_a_script_from_before_the_level_rose_when_the_leader_changes() {
+    let mut world = with_rising_level();
+    let mut script = submit(&mut world, 1, eval(SLOW));
+    complete_the_rise(&mut world);
+    let mut write = submit(&mut world, 1, command(&["INCR", "n"]));
+    world.pass(10);
+    world.transfer_to(2);
+    world.pass(200);
+    assert_eq!(answer(&mut write), None);
+    run_worker(&mut world, 2);
+    world.pass(200);
+    assert_eq!(answer(&mut script), Some(Reply::Integer(2)));
+    assert_eq!(answer(&mut write), Some(Reply::Integer(3)));
 }

@@ -39,7 +39,7 @@ mod returns;
 
 pub use inbound::InboundStreams;
 pub use message::{Header, StreamRequest, StreamResponse, WriteKind};
-pub use own::OwnWrites;
+pub use own::{DirectWrites, OwnWrites};
 pub use parked::ParkedWrites;
 
 use std::sync::Arc;

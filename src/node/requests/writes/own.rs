@@ -34,6 +34,16 @@ enum Mode {
     Streams,
 }
 
+/// Where the writes that this node's clients sent without a stream wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DirectWrites {
+    None,
+    /// All are in this leader's queue, which keeps later writes behind them.
+    Queued,
+    /// Some are parked, forwarded or in the log.
+    Pending,
+}
+
 /// Numbers the writes by arrival. They take effect in the order of these positions, or not at all.
 #[derive(Debug)]
 pub struct OwnWrites {
@@ -43,6 +53,8 @@ pub struct OwnWrites {
     /// The deadline of the latest write. The next one commits after it, so it gets at least as long.
     last_deadline: Ticks,
     mode: Mode,
+    /// Whether the level has risen, and only [`DirectWrites::Queued`] delays [`Mode::Streams`].
+    follows_queue: bool,
     stream: Option<Outbound>,
     /// The writes that wait for an open stream, or for the end of a hold. They follow those in `stream`.
     parked: ParkedWrites<Pending>,
@@ -70,6 +82,7 @@ impl OwnWrites {
             next_position: 0,
             last_deadline: Ticks(0),
             mode: Mode::Tentative,
+            follows_queue: false,
             stream: None,
             parked: ParkedWrites::new(),
             is_held: false,
@@ -97,6 +110,12 @@ impl OwnWrites {
     #[inline]
     pub fn accepts(&self, cx: &Context) -> bool {
         cx.store.level() >= FeatureLevel::V2 || self.mode == Mode::Tentative
+    }
+
+    /// Whether the write must not wait for those sent without a stream, because it may have to end one of them.
+    #[inline]
+    pub fn must_overtake(&self, write: &Write) -> bool {
+        self.mode == Mode::Direct && write.mutation().kills_script()
     }
 
     /// Removes the next write that was accepted before the cluster turned out to be at feature level 1.
@@ -251,9 +270,11 @@ impl OwnWrites {
     /// Only a leader that has named its release can decode the requests of a stream.
     #[cold]
     fn may_try_stream(&self, cx: &Context, leader: NodeId) -> bool {
-        self.mode == Mode::Tentative
-            && (leader == cx.raft.id() || cx.peers.release(leader).is_some())
-            && !is_held_below(cx, FeatureLevel::V2)
+        let is_leader = leader == cx.raft.id();
+        is_leader && self.follows_queue
+            || self.mode == Mode::Tentative
+                && (is_leader || cx.peers.release(leader).is_some())
+                && !is_held_below(cx, FeatureLevel::V2)
     }
 
     /// Adds the oldest unsent write to the open stream, or else parks it.
@@ -424,9 +445,8 @@ impl OwnWrites {
         }
     }
 
-    /// Parks the writes of a stream that has ended, and runs the timers. `has_direct_write` tells whether a client of
-    /// this node waits for a write that was sent without a stream.
-    pub fn advance(&mut self, cx: &mut Context, has_direct_write: impl Fn() -> bool, host: &mut impl Host) {
+    /// Parks the writes of a stream that has ended, and runs the timers.
+    pub fn advance(&mut self, cx: &mut Context, direct: impl Fn() -> DirectWrites, host: &mut impl Host) {
         let now = cx.now.ticks;
         self.backoff.take_if(|(_, until)| *until <= now);
         for write in self
@@ -452,7 +472,7 @@ impl OwnWrites {
             }
         }
         if !self.is_active() {
-            self.choose_mode(cx, has_direct_write);
+            self.choose_mode(cx, direct);
         }
         if cx.raft.leader().is_none() && cx.raft.is_removed() {
             self.fail_parked(Ticks(u64::MAX), removed);
@@ -460,9 +480,11 @@ impl OwnWrites {
         self.fail_parked(cx.overdue(), || never_sent(cx));
     }
 
-    fn choose_mode(&mut self, cx: &Context, has_direct_write: impl Fn() -> bool) {
+    fn choose_mode(&mut self, cx: &Context, direct: impl Fn() -> DirectWrites) {
         if cx.store.level() >= FeatureLevel::V2 {
-            if !has_direct_write() {
+            let direct = direct();
+            self.follows_queue = direct == DirectWrites::Queued;
+            if direct == DirectWrites::None {
                 self.mode = Mode::Streams;
             }
         } else if self.mode == Mode::Tentative && self.len() == self.parked.len() && self.is_at_level_1(cx) {
