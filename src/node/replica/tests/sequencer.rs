@@ -346,7 +346,7 @@ fn a_write_that_times_out_in_the_queue_gets_busy_with_the_reason() {
 
 /// Returns a cluster whose leader has appended the entry that raises the level from 1. It commits once the followers'
 /// disks resume.
-fn with_rising_level() -> World {
+pub(super) fn with_rising_level() -> World {
     let mut world = World::new(3, |_| {});
     world.machine(1).cx.settings.max_feature_level = Some(1);
     world.wait_for_leader();
@@ -363,7 +363,7 @@ fn with_rising_level() -> World {
     world
 }
 
-fn complete_the_rise(world: &mut World) {
+pub(super) fn complete_the_rise(world: &mut World) {
     world.paused_disks.clear();
     world.pass(200);
     for id in 1..=3 {
@@ -397,6 +397,17 @@ fn a_script_from_before_the_level_rose_can_be_killed_through_its_node() {
         assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
         assert!(world.machine(id).orders_pipelines());
     }
+}
+
+#[test]
+fn a_pause_does_not_delay_the_kill_of_a_script_from_before_the_level_rose() {
+    let mut world = with_rising_level();
+    let _script = submit(&mut world, 1, eval(SLOW));
+    complete_the_rise(&mut world);
+    let cx = &mut world.machine(1).cx;
+    cx.writes_paused_until = cx.now.ticks.after(1000);
+    let mut kill = submit(&mut world, 1, command(&["SCRIPT", "KILL"]));
+    assert_eq!(answer(&mut kill), Some(Reply::Ok));
 }
 
 #[test]

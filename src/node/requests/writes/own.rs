@@ -112,10 +112,10 @@ impl OwnWrites {
         cx.store.level() >= FeatureLevel::V2 || self.mode == Mode::Tentative
     }
 
-    /// Whether the write must not wait for those sent without a stream, because it may have to end one of them.
+    /// Whether the write must not wait for those forwarded without a stream, because it may have to end one of them.
     #[inline]
-    pub fn must_overtake(&self, write: &Write) -> bool {
-        self.mode == Mode::Direct && write.mutation().kills_script()
+    pub fn must_overtake(&self, cx: &Context, write: &Write) -> bool {
+        self.mode == Mode::Direct && !cx.raft.is_leader() && write.mutation().kills_script()
     }
 
     /// Removes the next write that was accepted before the cluster turned out to be at feature level 1.
