@@ -29,7 +29,7 @@ impl<C> Replica<C> {
         if let Some(error) = error.or_else(|| self.overload_error()) {
             return local.reply(error);
         }
-        if self.own_writes.accepts(&self.cx) && !self.own_writes.must_overtake(&self.cx, &write) {
+        if self.own_writes.accepts(&self.cx) {
             if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, kind, local, host) {
                 self.propose(proposal, host);
             }

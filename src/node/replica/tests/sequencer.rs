@@ -386,17 +386,15 @@ fn pipelines_are_not_ordered_while_a_write_from_before_the_level_rose_is_queued(
 }
 
 #[test]
-fn a_script_from_before_the_level_rose_can_be_killed_through_its_node() {
-    for id in [1, 2] {
-        let mut world = with_rising_level();
-        let mut script = submit(&mut world, id, eval(SLOW));
-        complete_the_rise(&mut world);
-        let mut kill = submit(&mut world, id, command(&["SCRIPT", "KILL"]));
-        world.pass(200);
-        assert_eq!(answer(&mut kill), Some(Reply::Ok), "node {id}");
-        assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
-        assert!(world.machine(id).orders_pipelines());
-    }
+fn the_leaders_script_from_before_the_level_rose_can_be_killed() {
+    let mut world = with_rising_level();
+    let mut script = submit(&mut world, 1, eval(SLOW));
+    complete_the_rise(&mut world);
+    let mut kill = submit(&mut world, 1, command(&["SCRIPT", "KILL"]));
+    world.pass(200);
+    assert_eq!(answer(&mut kill), Some(Reply::Ok));
+    assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
+    assert!(world.machine(1).orders_pipelines());
 }
 
 #[test]

@@ -112,12 +112,6 @@ impl OwnWrites {
         cx.store.level() >= FeatureLevel::V2 || self.mode == Mode::Tentative
     }
 
-    /// Whether the write must not wait for those forwarded without a stream, because it may have to end one of them.
-    #[inline]
-    pub fn must_overtake(&self, cx: &Context, write: &Write) -> bool {
-        self.mode == Mode::Direct && !cx.raft.is_leader() && write.mutation().kills_script()
-    }
-
     /// Removes the next write that was accepted before the cluster turned out to be at feature level 1.
     pub fn pop_direct(&mut self, cx: &Context) -> Option<Pending> {
         if self.accepts(cx) {
