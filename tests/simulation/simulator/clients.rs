@@ -249,7 +249,7 @@ pub struct Clients {
     /// `served` records the nodes that completed a read or a write that began after this time.
     pub served_since: u64,
     pub served: BTreeSet<(u64, bool)>,
-    /// A node that by chance has had no requests for a long time. All clients then use it.
+    /// A node that by chance has had no requests for a long time. All clients then use it, and first for a read.
     pub neglected: Option<u64>,
     /// The values that one connection has written, in request order.
     pub in_order: Vec<u64>,
@@ -343,6 +343,20 @@ impl Clients {
         let again = std::mem::take(&mut self.list[n].again);
         if !again.is_empty() {
             return again.into_iter().map(|wish| wish.into_request(rng)).collect();
+        }
+        if self
+            .neglected
+            .is_some_and(|id| !self.served.contains(&(id, true)))
+        {
+            // While the log is overloaded, a stream takes seconds and a script gets BUSY, so few reads would be tried.
+            let read = Wish {
+                key: "k0".into(),
+                action: Action::Get,
+                once: None,
+                script: None,
+                since: now,
+            };
+            return vec![read.into_request(rng)];
         }
         if rng.one_in(20) {
             // Only with no write in between can a lease read overtake one that waits for a quorum.

@@ -134,7 +134,8 @@ fn worlds_of_three_nodes() {
 #[ignore = "slow"]
 fn more_worlds_of_three_nodes() {
     if !is_asked_for_others() {
-        run_seeds(3, 150..350);
+        // In the last seed, a follower is always at its memory limit, which overloads the log.
+        run_seeds(3, (150..350).chain([1_100_027_316]));
     }
 }
 
