@@ -14,7 +14,9 @@ $report = fn (string $outcome, mixed $detail) => print "$activity $outcome $deta
 $discover = static function () use ($nodes): array {
     foreach ($nodes as [$host, $port]) {
         try {
-            $leader = (new RedisSentinel($host, (int) $port))->getMasterAddrByName(getenv('SERVICE'));
+            // It has the fault that is described below, but no OPT_MAX_RETRIES. The last argument is the read timeout.
+            $sentinel = new RedisSentinel($host, (int) $port, 0, null, 0, 2);
+            $leader = $sentinel->getMasterAddrByName(getenv('SERVICE'));
         } catch (RedisException) {
             continue;
         }
