@@ -10,6 +10,8 @@ use support::workload::{put, put_eventually};
 fn start(memory: &str) -> (Cluster, Client) {
     let limit = format!("max_resident_memory = \"{memory}\"");
     let builder = Cluster::builder(3).steady().set("limits", &limit);
+    // These tests are about sizes. Beside other tests, a script can take more than the default time.
+    let builder = builder.set("limits", "max_execution_time = \"90s\"");
     let cluster = builder.set("limits", "request_timeout = \"30s\"").start();
     let mut client = Client::connect(
         cluster.client_address(cluster.follower()),
