@@ -437,7 +437,8 @@ fn a_secured_cluster_from_init_is_split_under_writes() {
     };
     meanwhile(2, write, || {
         await_writes();
-        let said = it.sh(0, split);
+        // A writer names no library, so the tool asks for consent if it lists one in the middle of a request.
+        let said = it.sh(0, &format!("{split} --yes"));
         assert!(
             said.contains(COMPLETE) && !said.contains("check shard.seeds"),
             "{said}"
