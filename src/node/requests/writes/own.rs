@@ -29,7 +29,8 @@ enum Mode {
     /// After a start, the applied state may be at a lower feature level than the cluster. Writes use streams meanwhile,
     /// which a leader at level 1 returns.
     Tentative,
-    /// Without streams, until the level has risen and these writes are complete.
+    /// Without streams, until the level has risen and these writes are complete. Once it has risen, later writes are
+    /// parked, even `SCRIPT KILL`, unless this node leads and has all the earlier ones in its queue.
     Direct,
     Streams,
 }
