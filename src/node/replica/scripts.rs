@@ -19,8 +19,14 @@ impl<C> Replica<C> {
         earlier: InFlight,
         host: &mut impl Host<CallId = C>,
     ) {
-        if write.mutation().kills_script() && self.local_scripts.kill(&self.cx, host) {
-            return local.reply(Reply::Ok);
+        if write.mutation().kills_script() {
+            if self.local_scripts.kill(&self.cx, host) {
+                return local.reply(Reply::Ok);
+            }
+            // A kill may overtake the writes of other connections, but not those of its own.
+            if !earlier.writes && self.awaits_direct_writes() {
+                return self.write_directly(write, self.cx.request_deadline(), local, host);
+            }
         }
         self.share_topics(host);
         let kind = match self.cx.store.level() {
@@ -31,6 +37,14 @@ impl<C> Replica<C> {
             _ => WriteKind::LoneScript,
         };
         self.write(write, kind, local, host);
+    }
+
+    /// Whether new writes wait for those sent at feature level 1, which a script may be holding up. Kills do not count,
+    /// or overlapping ones would keep the node from using streams.
+    fn awaits_direct_writes(&self) -> bool {
+        self.cx.store.level() >= FeatureLevel::V2
+            && !self.own_writes.is_active()
+            && self.router.pending().has_write_besides_kills()
     }
 
     /// Accepts a script that may not write. It is a read, unless the leader has to cache its source, or the

@@ -38,8 +38,8 @@ impl<C> Replica<C> {
         self.write_directly(write, self.cx.request_deadline(), local, host);
     }
 
-    /// Proposes or forwards a write without a stream, at feature level 1.
-    fn write_directly(
+    /// Proposes or forwards a write without a stream, as at feature level 1.
+    pub(super) fn write_directly(
         &mut self,
         write: Arc<Write>,
         deadline: Ticks,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 pub use crate::base::limits::PARKED_MAX_BYTES;
 use crate::node::api::Stamp;
-use crate::node::context::{Local, Origin, is_write};
+use crate::node::context::{Local, Origin, PeerRequest, is_write};
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
 /// A write that was not proposed yet.
@@ -128,6 +128,17 @@ impl<C> PendingWrites<C> {
         let proposed = self.proposed.iter().map(|(_, origin)| origin);
         let mut origins = proposed.chain(parked.map(|parked| &parked.origin));
         self.first_forwarded_write().is_some() || origins.any(|origin| matches!(origin, Origin::Local(_)))
+    }
+
+    /// Whether a write other than the kill of a script is forwarded or parked.
+    #[cold]
+    pub fn has_write_besides_kills(&self) -> bool {
+        let forwarded = self.forwarded.values().map(|forwarded| &forwarded.request);
+        let mut requests = forwarded.chain(self.parked.values().map(|parked| &parked.request));
+        requests.any(|request| match PeerRequest::decode(request) {
+            Ok(PeerRequest::Write(write)) => !write.mutation().kills_script(),
+            _ => false,
+        })
     }
 
     pub fn has_capacity(&self) -> bool {

@@ -386,15 +386,64 @@ fn pipelines_are_not_ordered_while_a_write_from_before_the_level_rose_is_queued(
 }
 
 #[test]
-fn the_leaders_script_from_before_the_level_rose_can_be_killed() {
+fn a_script_from_before_the_level_rose_can_be_killed_through_its_node() {
+    for (id, leader) in [(1, 1), (2, 1), (1, 3), (2, 3), (2, 2)] {
+        let mut world = with_rising_level();
+        let mut script = submit(&mut world, id, eval(SLOW));
+        complete_the_rise(&mut world);
+        if leader != 1 {
+            world.transfer_to(leader);
+            world.pass(200);
+        }
+        let mut kill = submit(&mut world, id, command(&["SCRIPT", "KILL"]));
+        world.pass(200);
+        assert_eq!(answer(&mut kill), Some(Reply::Ok), "node {id}, leader {leader}");
+        assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
+        assert!(world.machine(id).orders_pipelines());
+    }
+}
+
+#[test]
+fn a_kill_follows_its_connections_write_behind_a_script_from_before_the_level_rose() {
     let mut world = with_rising_level();
-    let mut script = submit(&mut world, 1, eval(SLOW));
+    let mut script = submit(&mut world, 2, eval(SLOW));
     complete_the_rise(&mut world);
-    let mut kill = submit(&mut world, 1, command(&["SCRIPT", "KILL"]));
+    let (answers, mut inbox) = mpsc::unbounded_channel();
+    let pipeline = vec![(1, command(&["INCR", "n"])), (2, command(&["SCRIPT", "KILL"]))];
+    let (replica, effects) = world.nodes.get_mut(&2).unwrap();
+    replica.submit_any(pipeline, answers, effects);
     world.pass(200);
-    assert_eq!(answer(&mut kill), Some(Reply::Ok));
+    assert_eq!(answer(&mut inbox), None);
+
+    run_worker(&mut world, 1);
+    world.pass(200);
+    assert_eq!(answer(&mut script), Some(Reply::Integer(2)));
+    let replies = [answer(&mut inbox), answer(&mut inbox)];
+    assert!(replies.contains(&Some(Reply::Integer(3))), "{replies:?}");
+    assert!(format!("{replies:?}").contains("No scripts in execution"));
+}
+
+#[test]
+fn overlapping_kills_do_not_keep_a_node_from_using_streams() {
+    let mut world = with_rising_level();
+    let mut script = submit(&mut world, 2, eval(SLOW));
+    complete_the_rise(&mut world);
+    world.holds_calls = true;
+    let kill = || command(&["SCRIPT", "KILL"]);
+    let mut first = submit(&mut world, 2, kill());
+    assert_eq!(world.machine(2).own_writes.len(), 0);
+    assert_eq!(call(&mut world, 1, kill()), Reply::Ok);
     assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
-    assert!(world.machine(1).orders_pipelines());
+
+    // Only a kill is left without a stream, so the next one waits for a stream.
+    let mut second = submit(&mut world, 2, kill());
+    assert_eq!(world.machine(2).own_writes.len(), 1);
+    world.holds_calls = false;
+    world.pass(200);
+    for inbox in [&mut first, &mut second] {
+        assert!(format!("{:?}", answer(inbox)).contains("No scripts in execution"));
+    }
+    assert!(world.machine(2).orders_pipelines());
 }
 
 #[test]

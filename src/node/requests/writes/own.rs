@@ -30,7 +30,7 @@ enum Mode {
     /// which a leader at level 1 returns.
     Tentative,
     /// Without streams, until the level has risen and these writes are complete. Once it has risen, later writes are
-    /// parked, even `SCRIPT KILL`, unless this node leads and has all the earlier ones in its queue.
+    /// parked, unless this node leads and has all the earlier ones in its queue.
     Direct,
     Streams,
 }
