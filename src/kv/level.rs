@@ -31,11 +31,14 @@ impl FeatureLevel {
     /// Release 0.1.6. Adds `delivery`, read leases on followers, and the stored secret for members.
     pub const V7: FeatureLevel = FeatureLevel(7);
 
-    /// Release 0.1.7. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    /// Release 0.1.7. Adds the proxy's links, configured cache databases, and forwarded writes that expire.
     pub const V8: FeatureLevel = FeatureLevel(8);
 
+    /// Release 0.1.8. The lower levels are frozen, so every new or changed effect of an entry requires this one.
+    pub const V9: FeatureLevel = FeatureLevel(9);
+
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::V8;
+    pub const LATEST: FeatureLevel = FeatureLevel::V9;
 }
 
 impl Default for FeatureLevel {
