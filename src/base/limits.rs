@@ -185,7 +185,7 @@ pub(crate) const DISK_WAIT_MAX_MS: u64 = 60_000;
 
 /// The maximum length of `redeliver-keys`, and of `delivery-except`.
 pub(crate) const PATTERNS_MAX_BYTES: usize = 1024;
-/// A configuration from a pipe, or all of Redis's files together. That also bounds their mutual includes.
+/// A configuration, a PEM file, a script file, or all of Redis's files together, which bounds their mutual includes.
 pub(crate) const CONFIGURATION_MAX_BYTES: u64 = 16 << 20;
 
 // Scripts

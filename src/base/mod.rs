@@ -20,6 +20,7 @@ pub mod rng;
 pub(crate) mod rope;
 pub(crate) mod sequence;
 pub(crate) mod slot;
+pub(crate) mod text;
 pub mod tree;
 pub mod units;
 pub(crate) mod words;

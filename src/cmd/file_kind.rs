@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 
-use crate::client::line::BYTE_ORDER_MARK;
+use crate::base::text::without_mark;
 use crate::kv::rdb::file_version;
 
 /// Enough for the signature of a tar archive, which is the latest.
@@ -31,10 +31,7 @@ impl FileKind {
     pub(super) fn of(head: &[u8]) -> Option<FileKind> {
         let has =
             |at: usize, signature: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(signature));
-        let text = head
-            .strip_prefix(BYTE_ORDER_MARK)
-            .unwrap_or(head)
-            .trim_ascii_start();
+        let text = without_mark(head).trim_ascii_start();
         Some(match head {
             [0x1f, 0x8b, ..] => FileKind::Compressed("gzip", "zcat"),
             [0x28, 0xb5, 0x2f, 0xfd, ..] => FileKind::Compressed("zstd", "zstdcat"),

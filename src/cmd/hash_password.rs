@@ -7,8 +7,9 @@ use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
 use super::{Failure, tell};
+use crate::base::text;
 use crate::client::PasswordHash;
-use crate::config::{PASSWORD_MAX_BYTES, password_in};
+use crate::config::{PASSWORD_FILE_MAX_BYTES, password_in};
 
 /// Arguments of `raftline hash-password`.
 #[derive(Debug, Args)]
@@ -30,12 +31,8 @@ pub(super) fn run() -> Result<(), Failure> {
 }
 
 fn read_input() -> Result<Vec<u8>, Failure> {
-    let mut input = Vec::new();
-    let read = io::stdin()
-        .take(2 * PASSWORD_MAX_BYTES as u64)
-        .read_to_end(&mut input);
-    read.context("cannot read standard input")?;
-    Ok(input)
+    let input = text::read(io::stdin(), PASSWORD_FILE_MAX_BYTES);
+    Ok(input.context("cannot read standard input")?)
 }
 
 fn ask_twice() -> Result<Vec<u8>, Failure> {

@@ -30,7 +30,7 @@ pub(crate) use exposure::Exposure;
 pub use extensions::Extensions;
 pub(crate) use persistence::Persistence;
 pub(crate) use read::{is_name, is_user_name};
-pub(crate) use secret::{PASSWORD_MAX_BYTES, password_in, read_password};
+pub(crate) use secret::{PASSWORD_FILE_MAX_BYTES, password_in, read_password};
 pub use settings::Settings;
 
 /// The core keys of the configuration. [`Settings`] holds these and all others.

@@ -2,8 +2,6 @@
 
 mod auth;
 
-use std::fs::File;
-use std::io::Read;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,6 +27,7 @@ use self::auth::auth;
 pub(crate) use self::auth::is_user_name;
 use super::extensions::{LEASE_DISTANCE, REQUEST_TIMEOUT};
 use super::members::{self, Ports};
+use super::secret::read_file;
 use super::source::{Item, Source, Table};
 use super::{
     Cluster, Config, Extensions, Identity, Limits, Listen, Log, LogFormat, Member, REQUEST_MAX_BYTES, Raft,
@@ -295,18 +294,16 @@ fn key_patterns(source: &mut Source, item: &Item, warnings: &mut Vec<String>) ->
 fn join_secret(source: &mut Source, table: &mut Table) -> Option<JoinSecret> {
     const FILE_MAX_BYTES: u64 = 4096;
     let item = source.take(table, "secret_file")?;
-    let mut bytes = Vec::new();
     let path = source.locate(item.string().unwrap_or_default().into());
-    let read = File::open(path).and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes));
-    let secret =
-        JoinSecret::new(&bytes).filter(|_| matches!(read, Ok(count) if count as u64 <= FILE_MAX_BYTES));
+    let read = read_file(&path, FILE_MAX_BYTES);
+    let secret = read.as_deref().ok().and_then(JoinSecret::new);
     if secret.is_none() {
         let least = JoinSecret::MIN_BYTES;
         let expected = format!("the path of a file with a secret of {least} to {FILE_MAX_BYTES} bytes");
         // The value is not shown, because it may be the secret itself.
         let found = read.map_or_else(
-            |error| format!("no readable file ({error})"),
-            |_| "a file of another size".into(),
+            |error| format!("no readable file ({})", error.root_cause()),
+            |_| "a shorter one".into(),
         );
         source.reject_key("cluster.secret_file", &found, &expected);
     }

@@ -1,15 +1,15 @@
 //! Reads secrets from files. No error shows a file's content.
 
 use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use crate::base::units;
+use crate::base::text;
 
 /// The longest password in a file or on standard input.
-pub(crate) const PASSWORD_MAX_BYTES: usize = 1024;
+const PASSWORD_MAX_BYTES: usize = 1024;
+pub(crate) const PASSWORD_FILE_MAX_BYTES: u64 = 4 * PASSWORD_MAX_BYTES as u64;
 
 /// Reads the password that a client sends: the first in the file, which it may share with a node.
 pub(crate) fn read_password(path: &Path) -> anyhow::Result<Vec<u8>> {
@@ -18,7 +18,7 @@ pub(crate) fn read_password(path: &Path) -> anyhow::Result<Vec<u8>> {
 
 /// Reads a file that holds a password and, while that is being replaced, a second one.
 pub(super) fn read_passwords(path: &Path) -> anyhow::Result<(Vec<u8>, Option<Vec<u8>>)> {
-    let input = read_bounded(path, 4 * PASSWORD_MAX_BYTES as u64)?;
+    let input = read_file(path, PASSWORD_FILE_MAX_BYTES)?;
     let (first, second) = passwords_in(&input).with_context(|| path.display().to_string())?;
     Ok((first.to_vec(), second.map(<[u8]>::to_vec)))
 }
@@ -42,23 +42,14 @@ fn passwords_in(input: &[u8]) -> anyhow::Result<(&[u8], Option<&[u8]>)> {
     Ok((first, Some(second)))
 }
 
-/// Reads a whole file. The error omits a path that cannot be read, which may be the secret itself, given by mistake.
-pub(super) fn read_bounded(path: &Path, max_bytes: u64) -> anyhow::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes));
-    let count = read.context("cannot read the file")?;
-    ensure!(
-        count as u64 <= max_bytes,
-        "{} is larger than {}",
-        path.display(),
-        units::size(max_bytes)
-    );
-    Ok(bytes)
+/// Reads a whole file. The error omits a path that cannot be opened, which may be the secret itself, given by mistake.
+pub(super) fn read_file(path: &Path, max_bytes: u64) -> anyhow::Result<Vec<u8>> {
+    let file = File::open(path).context("cannot read the file")?;
+    text::read(file, max_bytes).with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Strips the byte order mark and the line endings that editors add.
-fn trim(input: &[u8]) -> &[u8] {
-    let mut text = input.strip_prefix("\u{feff}".as_bytes()).unwrap_or(input);
+/// Strips the line endings that editors add.
+fn trim(mut text: &[u8]) -> &[u8] {
     while let [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
     }
@@ -75,7 +66,7 @@ pub(crate) fn password_in(input: &[u8]) -> anyhow::Result<&[u8]> {
     );
     ensure!(
         !password.contains(&0),
-        "the password contains a NUL byte; if the input is UTF-16, save it as UTF-8"
+        "the password contains a NUL byte; expected UTF-8 text"
     );
     ensure!(
         !password.contains(&b'\n') && !password.contains(&b'\r'),
@@ -90,7 +81,7 @@ mod tests {
 
     #[test]
     fn line_endings_are_not_part_of_the_password_but_spaces_are() {
-        for input in [" p w ", " p w \n", "\u{feff} p w \r\n\r\n"] {
+        for input in [" p w ", " p w \n", " p w \r\n\r\n"] {
             assert_eq!(password_in(input.as_bytes()).unwrap(), b" p w ");
         }
         for input in ["", "\n", "a\nb", "a\rb", "p\0w\0", &"x".repeat(1025)] {

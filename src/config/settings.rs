@@ -1,13 +1,12 @@
 //! Loads the complete configuration from a file and the environment.
 
 use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use super::source::{Source, is_key_variable};
 use super::{Config, ConfigError, Extensions, check, read};
 use crate::base::limits::CONFIGURATION_MAX_BYTES;
-use crate::base::units;
+use crate::base::text;
 
 /// The complete configuration of a node.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,30 +27,9 @@ impl Settings {
         let error_of = |problem| ConfigError {
             problems: vec![format!("{}{problem}", path.display())],
         };
-        // A pipe or a device may never end.
-        let is_regular = path.metadata().is_ok_and(|file| file.is_file());
-        let (mut bytes, max_bytes) = (
-            Vec::new(),
-            if is_regular {
-                u64::MAX
-            } else {
-                CONFIGURATION_MAX_BYTES
-            },
-        );
-        File::open(path)
-            .and_then(|file| file.take(max_bytes.saturating_add(1)).read_to_end(&mut bytes))
-            .map_err(|error| error_of(format!(": cannot read the file: {error}")))?;
-        if bytes.len() as u64 > max_bytes {
-            let limit = units::size(CONFIGURATION_MAX_BYTES);
-            return Err(error_of(format!(": the configuration is larger than {limit}")));
-        }
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let valid = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-            let line = 1 + valid.filter(|byte| **byte == b'\n').count();
-            error_of(format!(
-                ":{line}: this is not UTF-8; save the file as UTF-8, which TOML requires"
-            ))
-        })?;
+        let bytes = File::open(path).and_then(|file| text::read(file, CONFIGURATION_MAX_BYTES));
+        let bytes = bytes.map_err(|error| error_of(format!(": cannot read the file: {error}")))?;
+        let text = text::to_utf8(bytes).map_err(|error| error_of(format!(":{error}")))?;
         Settings::with_environment(&path.display().to_string(), &text)
     }
 
@@ -138,16 +116,6 @@ mod tests {
     fn an_endless_file_is_rejected() {
         let error = Settings::load(Path::new("/dev/zero")).unwrap_err();
         assert!(error.to_string().contains("larger than 16MiB"), "{error}");
-    }
-
-    #[test]
-    fn a_regular_file_is_read_to_its_end() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let mut text = vec![b' '; CONFIGURATION_MAX_BYTES as usize + 1];
-        text.extend(b"\n\xff");
-        std::fs::write(&file, text).unwrap();
-        let error = Settings::load(file.path()).unwrap_err();
-        assert!(error.to_string().contains(":2: this is not UTF-8"), "{error}");
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod certificate;
 mod lenient;
 
 use std::fmt;
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -26,6 +27,8 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use crate::base::limits::CONFIGURATION_MAX_BYTES;
+use crate::base::text;
 use crate::base::{address::split_address, lock};
 use certificate::{Certificates, explain};
 use lenient::Lenient;
@@ -315,7 +318,7 @@ fn provider() -> Arc<CryptoProvider> {
 fn certificates(which: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let wrong = |problem: &str| TlsError::new(which, path, problem);
     let text = read_pem(path).map_err(|error| wrong(&error.to_string()))?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let found = found.map_err(|error| wrong(&describe(&error)))?;
     if found.is_empty() {
         return Err(wrong(
@@ -328,8 +331,8 @@ fn certificates(which: &'static str, path: &Path) -> Result<Vec<CertificateDer<'
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let wrong = |problem: &str| TlsError::new("key", path, problem);
     let text = read_pem(path).map_err(|error| wrong(&error.to_string()))?;
-    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
-        _ if text.contains("ENCRYPTED") => {
+    PrivateKeyDer::from_pem_slice(&text).map_err(|error| match error {
+        _ if memchr::memmem::find(&text, b"ENCRYPTED").is_some() => {
             wrong("the key is encrypted; remove its passphrase with `openssl pkey -in FILE -out NEW-FILE`")
         }
         pem::Error::NoItemsFound => wrong("no private key found; it must be in PEM format and unencrypted"),
@@ -337,9 +340,8 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     })
 }
 
-/// Reads a PEM file without its byte order marks. The parser would silently skip a section that follows one.
-fn read_pem(path: &Path) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&std::fs::read(path)?).replace('\u{feff}', ""))
+fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    text::read(File::open(path)?, CONFIGURATION_MAX_BYTES)
 }
 
 fn describe(error: &pem::Error) -> String {

@@ -232,7 +232,7 @@ fn an_error_names_its_line_and_no_password() {
             "c:1: requirepass: expected one value",
         ),
         ("# a\rrequirepass hunter2\r", "", "c:1: found a CR"),
-        ("#\0 \0", "", "UTF-16"),
+        ("#\0 \0", "", "c:1: found a NUL byte"),
         ("user a on hunter2", "", "c:1: user: rule 2"),
         ("user a\nuser a", "", "c:2: user: this user is declared twice"),
         ("requirepass hunter2", "--aclfile c", "c:1: expected `user`"),

@@ -47,12 +47,7 @@ impl PasswordHash {
             return Argon2id::parse(text).map(Scheme::Argon2id).map(PasswordHash);
         }
         let mut hash = [0; 32];
-        if text.len() != 2 * hash.len() || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return None;
-        }
-        for (at, byte) in hash.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok()?;
-        }
+        hex::decode_to_slice(text, &mut hash).ok()?;
         Some(PasswordHash(Scheme::Sha256(hash)))
     }
 
@@ -117,8 +112,7 @@ impl Argon2id {
 
 /// The text that [`PasswordHash::parse`] reads as the SHA-256 hash of this password.
 pub(crate) fn sha256_hex(password: &[u8]) -> String {
-    let digest = Sha256::digest(password);
-    Vec::from_iter(digest.iter().map(|byte| format!("{byte:02x}"))).concat()
+    hex::encode(Sha256::digest(password))
 }
 
 impl PartialEq for PasswordHash {

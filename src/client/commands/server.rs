@@ -204,9 +204,16 @@ fn config_set(args: &Args<'_>) -> Result<Action, Error> {
     if args.len() % 2 == 1 {
         return Err(args.wrong_subcommand_arity());
     }
-    let pairs = (2..args.len()).step_by(2);
-    let pairs = pairs.map(|at| (args.shown(at).to_ascii_lowercase(), args.text(at + 1)));
-    administer(Administration::ConfigSet(pairs.collect()))
+    let pairs = (2..args.len()).step_by(2).map(|at| {
+        let name = args.shown(at).to_ascii_lowercase();
+        match str::from_utf8(args.bytes(at + 1)) {
+            Ok(value) => Ok((name, value.to_owned())),
+            Err(_) => Err(err(format!(
+                "CONFIG SET failed (possibly related to argument '{name}') - the value is not valid UTF-8"
+            ))),
+        }
+    });
+    administer(Administration::ConfigSet(pairs.collect::<Result<_, _>>()?))
 }
 
 fn unsupported_config(args: &Args<'_>) -> Result<Action, Error> {

@@ -19,9 +19,6 @@ use crate::base::escape;
 use crate::base::push_expecting;
 use crate::kv::{Reply, Shape, Span};
 
-/// U+FEFF in UTF-8, which some editors write at the start of a file.
-pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LineError {
     /// A quote is opened at this column and never closed.

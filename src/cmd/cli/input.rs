@@ -4,7 +4,8 @@ use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 
-use crate::client::line::{self, BYTE_ORDER_MARK};
+use crate::base::text::without_mark;
+use crate::client::line;
 use crate::cmd::remote::Request;
 
 /// The maximum number of arguments on a line.
@@ -19,9 +20,6 @@ pub(super) fn read_line(input: &mut impl BufRead, max_bytes: u64) -> io::Result<
     input.take(max_bytes + 1).read_until(b'\n', &mut line)?;
     let problem = match line.as_slice() {
         [] => return Ok(None),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, ..] => {
-            "the text is UTF-16; save it as UTF-8".into()
-        }
         _ if line.len() as u64 > max_bytes => format!("the line is longer than {max_bytes} bytes"),
         _ if !line.ends_with(b"\n") && has_unquoted_cr(line.trim_ascii()) => {
             "the lines end with CR; use LF or CR LF".into()
@@ -42,11 +40,8 @@ fn has_unquoted_cr(line: &[u8]) -> bool {
 ///
 /// # Errors
 /// The line is malformed; the text is the error reply to show.
-pub(in crate::cmd) fn parse(mut line: &[u8]) -> Result<Request, String> {
-    // Concatenated files have a byte order mark on later lines too.
-    while let Some(rest) = line.strip_prefix(BYTE_ORDER_MARK) {
-        line = rest;
-    }
+pub(in crate::cmd) fn parse(line: &[u8]) -> Result<Request, String> {
+    let mut line = without_mark(line);
     while let [rest @ .., b'\r' | b'\n'] = line {
         line = rest;
     }
@@ -92,9 +87,7 @@ mod tests {
     #[test]
     fn input_that_cannot_be_split_into_lines_is_an_error() {
         for (mut input, cause) in [
-            (&b"\xff\xfeM\0"[..], "UTF-16"),
-            (b"M\0U\0", "UTF-16"),
-            (b"DEL a\rGET b\r", "end with CR"),
+            (&b"DEL a\rGET b\r"[..], "end with CR"),
             (b"SET a 0123456789 DEL b\n", "longer than 16"),
         ] {
             assert!(

@@ -6,8 +6,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 
+use crate::base::limits::CONFIGURATION_MAX_BYTES;
+use crate::base::text;
 use crate::cmd::shell::shell_word;
 use crate::storage::fs::{RealFs, durable_rename};
 
@@ -41,13 +43,14 @@ impl Files {
     /// Reads a file that an earlier run wrote.
     pub(super) fn read(&self, name: &str) -> anyhow::Result<String> {
         let path = self.path(name);
-        let text = fs::read_to_string(&path).with_context(|| {
+        let bytes = File::open(&path).and_then(|file| text::read(file, CONFIGURATION_MAX_BYTES));
+        let bytes = bytes.with_context(|| {
             format!(
                 "cannot read {}, which the first `raftline init` creates",
                 path.display()
             )
         })?;
-        Ok(text.trim_start_matches('\u{feff}').into())
+        text::to_utf8(bytes).map_err(|error| anyhow!("{}:{error}", path.display()))
     }
 
     pub(super) fn add(&mut self, name: &str, text: String) {

@@ -13,7 +13,7 @@ use super::flags::{Flags, Unknown};
 use super::syntax::{CommandLine, Directive, each_line};
 use crate::base::glob::Glob;
 use crate::base::limits::CONFIGURATION_MAX_BYTES;
-use crate::base::units;
+use crate::base::{text, units};
 
 const DEPTH_MAX: usize = 16;
 
@@ -95,9 +95,9 @@ impl Reader {
     }
 
     fn read(&mut self, name: &str, source: impl Read) -> Result<Vec<u8>> {
-        let mut text = Vec::new();
-        let read = source.take(CONFIGURATION_MAX_BYTES + 1).read_to_end(&mut text);
-        self.bytes += read.with_context(|| format!("cannot read {name}"))? as u64;
+        let text =
+            text::read(source, CONFIGURATION_MAX_BYTES).with_context(|| format!("cannot read {name}"))?;
+        self.bytes += text.len() as u64;
         ensure!(
             self.bytes <= CONFIGURATION_MAX_BYTES,
             "{name}: the configuration is larger than {}",

@@ -7,7 +7,6 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 
 use crate::base::escape::excerpt;
-use crate::client::line::BYTE_ORDER_MARK;
 
 /// A line of a file, or a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,12 +112,11 @@ fn take_escape(line: &mut &[u8]) -> Option<u8> {
 /// Calls `take` with each line that is neither blank nor a comment. An error names `file` and the line.
 pub(super) fn each_line(file: &str, text: &[u8], mut take: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
     for (line, number) in text.split(|byte| *byte == b'\n').zip(1..) {
-        // Concatenated files have a byte order mark on later lines too.
-        let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii();
+        let line = line.trim_ascii();
         // In such files, a comment could hide `requirepass`.
         ensure!(
             !line.contains(&0),
-            "{file}:{number}: found a NUL byte; if the file is UTF-16, save it as UTF-8"
+            "{file}:{number}: found a NUL byte; expected UTF-8 text"
         );
         ensure!(
             !line.contains(&b'\r'),

@@ -18,7 +18,7 @@ use super::tally::Tally;
 use super::{foreign, jsonl, rdb_reader, stream};
 use crate::base::limits::VALUE_MAX_BYTES;
 use crate::base::platform::memory_usage;
-use crate::client::line::BYTE_ORDER_MARK;
+use crate::base::text::without_mark;
 use crate::cmd::file_kind::FileKind;
 use crate::kv::{SizeLimits, ValueType};
 
@@ -73,9 +73,9 @@ pub(super) fn read(
 ) -> Result<Vec<Library>> {
     input.rewind()?;
     let mut input = BufReader::with_capacity(64 << 10, input);
-    if input.fill_buf()?.starts_with(BYTE_ORDER_MARK) {
-        input.consume(BYTE_ORDER_MARK.len());
-    }
+    let head = input.fill_buf()?;
+    let mark_bytes = head.len() - without_mark(head).len();
+    input.consume(mark_bytes);
     ensure!(
         matches!(format, None | Some(Format::Jsonl)) || !input.fill_buf()?.is_empty(),
         "it is empty; check the command that wrote it"
@@ -109,11 +109,8 @@ fn detect(head: &[u8]) -> Result<Format> {
     let first_field = head.split(|byte| *byte == b'"').nth(1);
     let has = |text: &[u8]| memchr::memmem::find(head, text).is_some();
     Ok(match (head.trim_ascii_start(), first_field) {
-        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] | [0, 1..=0x7f, 0, ..], _) => {
-            bail!("the text is UTF-16; save it as UTF-8")
-        }
         (text, _) if !text.starts_with(b"{") && !text.starts_with(b"[") && has(b"\0") => {
-            bail!("this binary file is neither a raftline backup nor an RDB file")
+            bail!("this binary file is neither a raftline backup, an RDB file nor UTF-8 text")
         }
         ([b'[', ..], Some(_)) if !has(b"\"flags\"") => bail!(
             "this JSON array has no \"flags\", so it is not from `consul kv export`; raftline's own format has \
@@ -196,11 +193,7 @@ fn read_lines(
         if buffer.is_empty() {
             break;
         }
-        // Concatenated files have a byte order mark on later lines too.
-        let line = buffer
-            .strip_prefix(BYTE_ORDER_MARK)
-            .unwrap_or(&buffer)
-            .trim_ascii_end();
+        let line = without_mark(&buffer).trim_ascii_end();
         ensure!(
             !line.contains(&b'\r'),
             "line {number} ends with CR; use LF or CR LF"

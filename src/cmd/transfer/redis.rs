@@ -7,12 +7,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 use tokio::runtime::Runtime;
 
 use super::server::{REQUEST_LIMIT, Server, databases_with_keys, info_field};
 use super::slots;
 use crate::base::address::is_address;
-use crate::base::escape::hex_digit;
 use crate::cmd::remote::{Link, REQUIRES_TLS, Reply, Request, request};
 use crate::cmd::warn;
 use crate::net::TlsClient;
@@ -44,12 +44,12 @@ impl Url {
         );
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
         let mut addresses = [host.to_owned(), format!("{host}:6379")].into_iter();
-        let decode = |text| percent_decode(text).context("write % as %25 in the URL");
+        let decode = |text| Bytes::from_iter(percent_decode_str(text));
         Ok(Url {
             address: addresses.find(|address| is_address(address, 1)).context(SYNTAX)?,
             tls: matches!(scheme, "rediss" | "valkeys"),
-            user: decode(user)?,
-            password: decode(password)?,
+            user: decode(user),
+            password: decode(password),
             database: if database.is_empty() {
                 None
             } else {
@@ -97,17 +97,6 @@ impl Url {
         login.retain(|word| !word.is_empty());
         (login.len() > 1).then_some(login)
     }
-}
-
-fn percent_decode(text: &str) -> Option<Bytes> {
-    let (mut bytes, mut decoded) = (text.bytes(), Vec::new());
-    while let Some(byte) = bytes.next() {
-        decoded.push(match byte {
-            b'%' => hex_digit(bytes.next()?)? * 16 + hex_digit(bytes.next()?)?,
-            byte => byte,
-        });
-    }
-    Some(decoded.into())
 }
 
 /// The counters of `INFO` that reveal writes.

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 
 use super::{DAY, MIB, each, elements, span, string_if};
+use crate::base::text::to_utf8;
 use crate::client::{DEFAULT_USER, PasswordHash, Rule, User};
 use crate::config::Extensions;
 use crate::config::extensions::LOGIN_TIMEOUT;
-use crate::config::secret::{read_bounded, read_passwords};
+use crate::config::secret::{read_file, read_passwords};
 use crate::config::source::{Item, Source, Table};
 use crate::kv::{DATABASES_MAX, DbIndex};
 
@@ -168,13 +169,9 @@ impl Found {
     /// Adds the `auth.users` of another TOML file, which may have no other key.
     fn add_file(&mut self, path: &Path, extensions: &mut Extensions) -> anyhow::Result<()> {
         reject_special(path)?;
-        let (file, bytes) = (
-            path.display().to_string(),
-            read_bounded(path, USERS_FILE_MAX_BYTES)?,
-        );
-        let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+        let file = path.display().to_string();
         let text =
-            text.with_context(|| format!("{file} is not UTF-8; save it as UTF-8, which TOML requires"))?;
+            to_utf8(read_file(path, USERS_FILE_MAX_BYTES)?).map_err(|error| anyhow!("{file}:{error}"))?;
         let no_users = format!(
             "{file} has no users; expected [[auth.users]] tables with a name and a password_hash, or \
              `auth.users = []` if the configuration defines other users"
@@ -446,7 +443,7 @@ mod tests {
             (password, "hunter2\nhunter2\nhunter2", "more than two lines"),
             (password, "hunter2\n \n", "has only spaces"),
             (password, "\nhunter2", "the password is empty"),
-            (password, &"hunter2".repeat(999), "f is larger than"),
+            (password, &"hunter2".repeat(999), "f: it is larger than 4KiB"),
             (
                 &format!("{password}\n{good}"),
                 "hunter2",
@@ -460,7 +457,7 @@ mod tests {
             (users, "", "f has no users"),
             (users, "hunter2==", "f has no users"),
             (users, "auth.users = []", "f has no users"),
-            (users, "[\0[\0", "f is not UTF-8"),
+            (users, "[\0[\0", "f has no users"),
             (
                 users,
                 &format!("{good}hunter2"),

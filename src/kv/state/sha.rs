@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use hex::FromHex;
 use sha1::{Digest, Sha1};
 
 /// A SHA-1 digest. Displayed in lowercase hexadecimal.
@@ -14,18 +15,13 @@ impl Sha {
     }
 
     /// Parses 40 hexadecimal digits in either case.
-    pub(in crate::kv) fn parse(hex: &[u8]) -> Option<Sha> {
-        let mut digits = hex.iter().map(|digit| char::from(*digit).to_digit(16));
-        let mut sha = Sha::default();
-        for byte in &mut sha.0 {
-            *byte = (digits.next()?? * 16 + digits.next()??) as u8;
-        }
-        digits.next().is_none().then_some(sha)
+    pub(in crate::kv) fn parse(digits: &[u8]) -> Option<Sha> {
+        FromHex::from_hex(digits).ok().map(Sha)
     }
 }
 
 impl fmt::Display for Sha {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(out, "{byte:02x}"))
+        out.write_str(&hex::encode(self.0))
     }
 }

@@ -31,8 +31,6 @@ impl PasswordPolicy {
             PasswordPolicy::Required if password.is_empty() => Err(
                 "protected mode needs a password for other hosts: restart the server without --requirepass",
             ),
-            // The parser has put it in place of other bytes.
-            _ if password.contains(char::REPLACEMENT_CHARACTER) => Err("the password is not valid UTF-8"),
             _ => Ok(()),
         }
     }

@@ -21,7 +21,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr_iter;
 
 use super::telnet::{self, Decline, IAC, Sequence};
-use crate::client::protocol::line::{self, BYTE_ORDER_MARK, is_blank, len_before};
+use crate::base::text::BYTE_ORDER_MARK;
+use crate::client::protocol::line::{self, is_blank, len_before};
 
 /// A line with more arguments than this was not typed.
 const ARGUMENTS_MAX: usize = 1024;

@@ -1,6 +1,6 @@
 //! `--scan`, `--pipe` and `--eval`. Scripts parse their output, so it has the form of Redis's.
 
-use std::fs;
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::Duration;
@@ -9,6 +9,8 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 
 use super::{Options, output};
+use crate::base::limits::CONFIGURATION_MAX_BYTES;
+use crate::base::text;
 use crate::cmd::remote::{Link, Reply, Request, request};
 
 /// How long the server may be silent after the input of `--pipe`. It never replies if the last request is truncated.
@@ -16,7 +18,8 @@ const PIPE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A lone comma separates the keys from the other arguments.
 pub(super) fn eval_request(path: &Path, arguments: &[Bytes]) -> Result<Request> {
-    let script = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let script = File::open(path).and_then(|file| text::read(file, CONFIGURATION_MAX_BYTES));
+    let script = script.with_context(|| format!("cannot read {}", path.display()))?;
     let keys = arguments.iter().take_while(|argument| *argument != ",").count();
     let mut request = request!["EVAL", script, keys.to_string()];
     request.extend(arguments.splitn(2, |argument| argument == ",").flatten().cloned());
