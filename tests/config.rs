@@ -97,7 +97,6 @@ fn auto_join_needs_authentication_and_a_reachable_address() {
     for (text, expected) in [
         ("auto_join = true".into(), "tls.peer or cluster.secret_file"),
         (secret("short"), "a secret of 16 to 4096 bytes"),
-        (format!("{valid}join = true"), "cluster.auto_join decides"),
     ] {
         assert!(refused(&text).contains(expected), "{}", refused(&text));
     }
@@ -853,15 +852,21 @@ fn raftline(arguments: &[&str]) -> (Option<i32>, String, String) {
 fn check_config_and_serve_exit_with_2_and_say_why() {
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/config/raftline.toml");
     let (code, out, err) = raftline(&["check-config", sample]);
+    assert_eq!((code, out.as_str()), (Some(2), ""));
+    for port in ["listen.client: 0.0.0.0:7238", "listen.peer: 0.0.0.0:7239"] {
+        assert!(err.contains(port), "{err}");
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let local = folder.path().join("local.toml");
+    let text = std::fs::read_to_string(sample).unwrap();
+    std::fs::write(&local, text.replace("0.0.0.0", "127.0.0.1")).unwrap();
+    let (code, out, err) = raftline(&["check-config", local.to_str().unwrap()]);
     assert_eq!((code, err.as_str()), (Some(0), ""));
     assert!(
         out.contains("OK: node 1 of cluster \"prod\" with 3 members"),
         "{out}"
     );
-    assert!(out.contains("warning: listen.client (0.0.0.0:7238)"), "{out}");
-    assert!(out.contains("warning: listen.peer (0.0.0.0:7239)"), "{out}");
-
-    let folder = tempfile::tempdir().unwrap();
     let wrong = folder.path().join("wrong.toml");
     std::fs::write(&wrong, format!("{GOOD}[raft]\nmax_inflight = 0\n")).unwrap();
     let wrong = wrong.to_str().unwrap();

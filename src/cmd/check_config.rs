@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::{Failure, say};
-use crate::config::{Exposure, Settings};
+use crate::config::Settings;
 use crate::server::check_certificates;
 
 /// Arguments of `raftline check-config`.
@@ -24,14 +24,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         None => ("environment".into(), Settings::from_environment("a FILE")),
     };
     let settings = settings.map_err(Failure::usage)?;
+    settings.check_exposure().map_err(Failure::usage)?;
     let config = &settings.config;
     let certificate_warnings = check_certificates(config).map_err(Failure::usage)?;
     say(format_args!("{source}: OK: {}", config.summary()));
-    let exposed = Exposure::configured(config).warnings(&settings);
     for warning in config
         .warnings()
         .iter()
-        .chain(&exposed)
+        .chain(&settings.extensions.warnings)
         .chain(&certificate_warnings)
     {
         say(format_args!("warning: {warning}"));

@@ -64,6 +64,7 @@ pub(super) fn run(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), 
         (None, None) => Settings::from_environment("--config FILE or --data-dir DIR"),
     };
     let mut settings = settings.map_err(Failure::usage)?;
+    settings.check_exposure().map_err(Failure::usage)?;
     settings.extensions.faults_from_stdin = faults_from_stdin;
     let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
     mention_redis_data(&settings.config.node.data_dir);

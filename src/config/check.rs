@@ -37,10 +37,6 @@ pub(super) fn config(source: &mut Source, config: &Config, extensions: &Extensio
 }
 
 fn auto_join(source: &mut Source, config: &Config, extensions: &Extensions) {
-    if config.cluster.join {
-        let expected = "false, because cluster.auto_join decides whether this node joins";
-        return source.reject_key("cluster.join", "true", expected);
-    }
     if config.tls.peer.is_none() && extensions.join_secret.is_none() {
         let expected = "tls.peer or cluster.secret_file as well, to authenticate the nodes that join";
         source.reject_key("cluster.auto_join", "true", expected);

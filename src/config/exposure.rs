@@ -1,97 +1,103 @@
-//! Warns about ports that other machines can use without credentials.
+//! Keeps a port that other machines can reach from working without a credential.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, ToSocketAddrs};
 
-use super::{Config, Settings};
+use super::{Config, ConfigError, Extensions, Settings};
+use crate::base::address::split_address;
 
-/// The ports that are reachable from the network. A reload changes neither listeners nor whether they use TLS, so a
-/// running node keeps the value that it started with.
-#[derive(Debug)]
-pub(crate) struct Exposure {
-    /// The client address, unless it is loopback.
-    client: Option<String>,
-    /// The peer address, unless it is loopback or uses TLS.
-    peer: Option<String>,
-}
-
-impl Exposure {
-    /// The exposure that a node would have with `config`. Resolves host names; one that does not resolve on this
-    /// machine counts as exposed.
-    pub(crate) fn configured(config: &Config) -> Exposure {
-        let exposed = |address: &String| {
-            let is_local = address
-                .to_socket_addrs()
-                .is_ok_and(|mut all| all.all(is_loopback));
-            (!is_local).then(|| address.clone())
-        };
-        Exposure {
-            client: exposed(&config.listen.client),
-            peer: exposed(&config.listen.peer).filter(|_| config.tls.peer.is_none()),
-        }
+impl Settings {
+    /// Rejects each port beyond loopback that has neither a credential nor its `allow_` key. Resolves host names.
+    pub(crate) fn check_exposure(&self) -> Result<(), ConfigError> {
+        self.check_exposure_of(&self.config)
     }
 
-    /// The exposure of a node that is bound to these addresses.
-    pub(crate) fn bound(client: SocketAddr, peer: SocketAddr, has_peer_tls: bool) -> Exposure {
-        let exposed = |address| (!is_loopback(address)).then(|| address.to_string());
-        Exposure {
-            client: exposed(client),
-            peer: exposed(peer).filter(|_| !has_peer_tls),
-        }
-    }
-
-    /// The warnings of `settings`, and one for each exposed port that it neither protects nor declares as intended.
-    pub(crate) fn warnings(&self, settings: &Settings) -> Vec<String> {
-        let mut warnings = settings.extensions.warnings.clone();
-        if let Some(address) = &self.client
-            && settings.config.users.is_none()
-            && !settings.extensions.allow_unauthenticated_clients
-        {
-            warnings.push(format!(
-                "listen.client ({address}) is not a loopback address and there is no [auth] section: any client that \
-                 can connect has full access. Add [auth], listen on 127.0.0.1, or set \
-                 listen.allow_unauthenticated_clients = true if this is intended"
+    /// Like [`Settings::check_exposure`], for a node that has started with `running`. A reload changes neither its
+    /// client port, nor whether that uses TLS.
+    pub(crate) fn check_exposure_of(&self, running: &Config) -> Result<(), ConfigError> {
+        let (config, extensions) = (&self.config, &self.extensions);
+        let mut problems = Vec::new();
+        let open = [config, running].into_iter().find(|started| {
+            !admits_remote_clients(config, extensions, started.tls.client.is_some())
+                && is_exposed(&started.listen.client)
+        });
+        if let Some(started) = open {
+            problems.push(format!(
+                "listen.client: {} is not a loopback address, and there is no login, so any host could read and delete \
+                 the data. Set auth.password_file, listen on 127.0.0.1, or set listen.allow_unauthenticated_clients = \
+                 true if this is intended",
+                started.listen.client
             ));
         }
-        if let Some(address) = &self.peer
-            && !settings.extensions.allow_plaintext_peers
-            && settings.extensions.peer_secret.is_none()
-        {
-            warnings.push(format!(
-                "listen.peer ({address}) is not a loopback address and does not use TLS: any host that can connect \
-                 can act as a cluster member. Set tls.peer and restart, listen on 127.0.0.1, or set \
-                 listen.allow_plaintext_peers = true if this is intended"
+        if !admits_remote_peers(config, extensions) && is_exposed(&config.listen.peer) {
+            problems.push(format!(
+                "listen.peer: {} is not a loopback address, and peers need no credential, so any host could act as a \
+                 member. Give all nodes the same cluster.secret_file (from `openssl rand -hex 32`) or tls.peer, listen \
+                 on 127.0.0.1, or set listen.allow_plaintext_peers = true if this is intended",
+                config.listen.peer
             ));
         }
-        warnings
+        match problems.is_empty() {
+            true => Ok(()),
+            false => Err(ConfigError { problems }),
+        }
     }
 }
 
-fn is_loopback(address: SocketAddr) -> bool {
-    address.ip().to_canonical().is_loopback()
+/// Whether clients need a login or a certificate, or the operator has waived that.
+pub(super) fn admits_remote_clients(config: &Config, extensions: &Extensions, uses_tls: bool) -> bool {
+    let needs_certificate = uses_tls && config.tls.client.as_ref().is_some_and(|files| files.ca.is_some());
+    config.users.is_some() || needs_certificate || extensions.allow_unauthenticated_clients
+}
+
+/// Whether peers need a secret or a certificate, or the operator has waived that.
+pub(super) fn admits_remote_peers(config: &Config, extensions: &Extensions) -> bool {
+    config.tls.peer.is_some() || extensions.peer_secret.is_some() || extensions.allow_plaintext_peers
+}
+
+/// The address on which a node with this member address can listen, if that is loopback on every machine. A host name
+/// is not: a machine often resolves its own name to loopback.
+pub(super) fn local_listener(member: &str, listener: &str) -> Option<String> {
+    let (host, _) = member.rsplit_once(':')?;
+    let (_, port) = split_address(listener);
+    if host.eq_ignore_ascii_case("localhost") {
+        return Some(format!("127.0.0.1:{port}"));
+    }
+    is_loopback(split_address(member).0.parse().ok()?).then(|| format!("{host}:{port}"))
+}
+
+/// A name that does not resolve on this machine counts as exposed.
+fn is_exposed(address: &str) -> bool {
+    !(address.to_socket_addrs()).is_ok_and(|mut all| all.all(|address| is_loopback(address.ip())))
+}
+
+fn is_loopback(ip: IpAddr) -> bool {
+    ip.to_canonical().is_loopback()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn settings(listen: &str) -> Settings {
-        let text =
-            format!("[node]\nid = 1\ndata_dir = '/nonexistent'\n[cluster]\njoin = true\n[listen]\n{listen}");
+    const AUTH: &str = "[auth]\nusers = [{ name = 'a', password_hash = \
+                        '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }]";
+
+    fn settings(host: &str, listen: &str) -> Settings {
+        let text = format!(
+            "node = {{ id = 1, data_dir = '/nonexistent' }}
+             cluster.members = [{{ id = 1, peer = '{host}:7239', client = '{host}:7238' }}]
+             [listen]\n{listen}"
+        );
         Settings::parse("c.toml", &text, []).unwrap()
     }
 
-    /// The keys that the warnings are about.
-    fn keys(exposure: &Exposure, settings: &Settings) -> Vec<String> {
-        exposure
-            .warnings(settings)
-            .iter()
-            .map(|warning| warning.split(' ').next().unwrap().into())
-            .collect()
+    /// The keys that the problems are about.
+    fn keys(checked: Result<(), ConfigError>) -> Vec<String> {
+        let problems = checked.err().map(|error| error.problems).unwrap_or_default();
+        Vec::from_iter(problems.iter().map(|text| text.split(':').next().unwrap().into()))
     }
 
     #[test]
-    fn only_unprotected_and_unintended_ports_get_a_warning() {
-        let auth = format!("[auth]\nusers = [{{ name = 'a', password_hash = '{:064}' }}]", 1);
+    fn only_unprotected_and_unintended_ports_are_rejected() {
         for (listen, expected) in [
             ("", &["listen.client", "listen.peer"][..]),
             ("client = '[::]:1'\npeer = '[::1]:2'", &["listen.client"]),
@@ -99,25 +105,40 @@ mod tests {
             ("client = 'localhost:1'\npeer = '[::ffff:127.0.0.1]:2'", &[]),
             ("allow_unauthenticated_clients = true", &["listen.peer"]),
             ("allow_plaintext_peers = true", &["listen.client"]),
-            (&auth, &["listen.peer"]),
+            (AUTH, &["listen.peer"]),
         ] {
-            let settings = settings(listen);
-            assert_eq!(
-                keys(&Exposure::configured(&settings.config), &settings),
-                expected,
-                "{listen}"
-            );
+            let checked = settings("192.0.2.1", listen).check_exposure();
+            assert_eq!(keys(checked), expected, "{listen}");
         }
     }
 
     #[test]
-    fn a_running_node_is_judged_by_its_sockets_and_not_by_the_reloaded_file() {
-        let (any, local) = ("0.0.0.0:1".parse().unwrap(), "127.0.0.1:1".parse().unwrap());
-        let edited = settings("client = '127.0.0.1:1'\npeer = '127.0.0.1:2'");
-        assert_eq!(
-            keys(&Exposure::bound(any, any, false), &edited),
-            ["listen.client", "listen.peer"]
-        );
-        assert!(keys(&Exposure::bound(local, any, true), &settings("")).is_empty());
+    fn a_member_on_loopback_listens_there_unless_its_port_is_protected() {
+        for (host, listen, expected) in [
+            ("127.0.0.1", "", ["127.0.0.1:7238", "127.0.0.1:7239"]),
+            ("127.0.0.2", "", ["127.0.0.2:7238", "127.0.0.2:7239"]),
+            ("[::1]", "", ["[::1]:7238", "[::1]:7239"]),
+            ("localhost", "", ["127.0.0.1:7238", "127.0.0.1:7239"]),
+            ("127.0.0.1", AUTH, ["0.0.0.0:7238", "127.0.0.1:7239"]),
+            (
+                "127.0.0.1",
+                "allow_plaintext_peers = true",
+                ["127.0.0.1:7238", "0.0.0.0:7239"],
+            ),
+        ] {
+            let settings = settings(host, listen);
+            let found = &settings.config.listen;
+            assert_eq!([&found.client, &found.peer], expected, "{host} {listen}");
+            settings.check_exposure().unwrap();
+        }
+        let named = settings("127.0.0.1", "client = '0.0.0.0:7238'");
+        assert_eq!(keys(named.check_exposure()), ["listen.client"]);
+    }
+
+    #[test]
+    fn a_reload_is_also_judged_by_the_port_that_the_node_started_with() {
+        let (started, edited) = (settings("127.0.0.1", AUTH), settings("127.0.0.1", ""));
+        assert_eq!(keys(edited.check_exposure_of(&started.config)), ["listen.client"]);
+        started.check_exposure_of(&edited.config).unwrap();
     }
 }

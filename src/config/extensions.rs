@@ -46,15 +46,15 @@ pub struct Extensions {
     pub(crate) warnings: Vec<String>,
     /// `cluster.auto_join`.
     pub(crate) auto_join: bool,
-    /// Whether the file has the heading that every release of `raftline init` has written.
-    pub(crate) is_from_init: bool,
+    /// `cluster.found_unanimously`.
+    pub(crate) founds_unanimously: bool,
     /// The contents of `cluster.secret_file`.
     pub(crate) join_secret: Option<JoinSecret>,
     /// `storage.fixed_snapshot_interval`: the interval between snapshots does not grow with the state.
     pub fixed_snapshot_interval: bool,
-    /// `listen.allow_unauthenticated_clients`: a client port without `[auth]` is intended, so there is no warning.
+    /// `listen.allow_unauthenticated_clients`: a client port beyond loopback needs no login.
     pub allow_unauthenticated_clients: bool,
-    /// `listen.allow_plaintext_peers`: a peer port without TLS is intended, so there is no warning or peer password.
+    /// `listen.allow_plaintext_peers`: peers need neither a certificate nor the secret.
     pub allow_plaintext_peers: bool,
     /// `listen.unix_socket` and `listen.unix_socket_mode`.
     pub(crate) unix_socket: Option<SocketFile>,
@@ -106,10 +106,13 @@ pub struct Extensions {
     pub(crate) directives: Directives,
     /// Set by `redis-server` for a node without peers: nothing can connect to `listen.peer`.
     pub(crate) rejects_peers: bool,
-    /// Set by `redis-server` with a password: what peers must prove that they know.
+    /// What peers prove that they know, without `tls.peer`: `join_secret`, or else what `redis-server` derives from its
+    /// passwords.
     pub(crate) peer_secret: Option<JoinSecret>,
-    /// Set by `redis-server` if its peers have no other secret than the clients' passwords.
+    /// Whether the members also admit each other by a secret that they store, so that `peer_secret` can change.
     pub(crate) stores_peer_secret: bool,
+    /// Set by `redis-server` with a password.
+    pub(crate) has_redis_password: bool,
     /// Set by `redis-server` with persistence turned off: see `storage::volatile`.
     pub(crate) is_volatile: bool,
     /// Set by `redis-server` where the saved feed history, of up to 32 MiB, would be larger than the log.
@@ -163,8 +166,9 @@ impl Extensions {
             is_log_size_set: has_size, history, max_resident_memory: memory, max_execution_time: time,
             is_timeout_set: is_set, tcp_keepalive, redis_mode, priority, stop_delay, slots, shard_seeds, awaits_split,
             cluster_users, unix_socket, max_lease_distance: distance, runs_abandoned_writes: runs,
+            allow_plaintext_peers: plain, founds_unanimously: founds,
             // A reload applies these, or no key sets them.
-            allow_unauthenticated_clients: _, allow_plaintext_peers: _, is_from_init: _, own_member: _, user_limits: _,
+            allow_unauthenticated_clients: _, has_redis_password: _, own_member: _, user_limits: _,
             user_sources: _, login_timeout: _, faults_from_stdin: _, client_addresses: _, plain_port: _, directives: _,
             rejects_peers: _, peer_secret: _, stores_peer_secret: _, is_volatile: _, skips_feed_history: _,
             bounds_cache_history: _, log_share_bytes: _, persistence: _, warnings: _,
@@ -182,6 +186,11 @@ impl Extensions {
                 self.cache_databases != *cache_databases,
             ),
             ("cluster.auto_join", self.auto_join != *auto_join),
+            ("cluster.found_unanimously", self.founds_unanimously != *founds),
+            (
+                "listen.allow_plaintext_peers",
+                self.allow_plaintext_peers != *plain,
+            ),
             ("cluster.secret_file", self.join_secret != *join_secret),
             ("storage.snapshot_log_bytes", self.is_log_size_set != *has_size),
             ("storage.history", self.history != *history),

@@ -26,7 +26,6 @@ use crate::net::TlsFiles;
 use crate::raft::NodeId;
 
 pub(crate) use check::MEMBERS_MAX;
-pub(crate) use exposure::Exposure;
 pub use extensions::Extensions;
 pub(crate) use persistence::Persistence;
 pub(crate) use read::{is_name, is_user_name};
@@ -78,9 +77,9 @@ pub struct Identity {
 /// `[listen]`. Each address is `host:port` with a host that can be bound; port 0 lets the system choose.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Listen {
-    /// For clients; default `0.0.0.0:7238`.
+    /// For clients; default `0.0.0.0:7238`, or loopback for a member on loopback without a login.
     pub client: String,
-    /// For the other nodes; default `0.0.0.0:7239`.
+    /// For the other nodes; default `0.0.0.0:7239`, or loopback for a member on loopback without a secret or TLS.
     pub peer: String,
     /// For the admin HTTP server; `None` (the default) disables it.
     pub admin: Option<String>,

@@ -25,6 +25,7 @@ use crate::transport::JoinSecret;
 pub(super) use self::auth::UserSources;
 use self::auth::auth;
 pub(crate) use self::auth::is_user_name;
+use super::exposure::{admits_remote_clients, admits_remote_peers, local_listener};
 use super::extensions::{LEASE_DISTANCE, REQUEST_TIMEOUT};
 use super::members::{self, Ports};
 use super::secret::read_file;
@@ -93,6 +94,10 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
     let users = auth(source, extensions);
     let tls = tls(source);
     source.reject_unknown(SECTIONS);
+    if tls.peer.is_none() {
+        extensions.peer_secret.clone_from(&extensions.join_secret);
+        extensions.stores_peer_secret = extensions.join_secret.is_some();
+    }
     Some(Config {
         node: node?,
         listen,
@@ -104,6 +109,28 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
         tls,
         log,
     })
+}
+
+/// Moves a default listener to loopback if nothing protects its port, and the node's own address is on loopback.
+pub(super) fn confine_listeners(source: &Source, config: &mut Config, extensions: &Extensions) {
+    let Some(own) = config.own_member().or(extensions.own_member.as_ref()).cloned() else {
+        return;
+    };
+    let admits_clients = admits_remote_clients(config, extensions, true);
+    let admits_peers = admits_remote_peers(config, extensions);
+    for (key, admits, member, listener) in [
+        (
+            "listen.client",
+            admits_clients,
+            own.client,
+            &mut config.listen.client,
+        ),
+        ("listen.peer", admits_peers, own.peer, &mut config.listen.peer),
+    ] {
+        if let Some(local) = local_listener(&member, listener).filter(|_| !admits && !source.is_given(key)) {
+            *listener = local;
+        }
+    }
 }
 
 fn data_dir(source: &mut Source, table: &mut Table) -> PathBuf {
@@ -201,6 +228,7 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         "name",
         "join",
         "auto_join",
+        "found_unanimously",
         "secret_file",
         "members",
         "max_feature_level",
@@ -219,8 +247,8 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
     extensions.cache_databases = cache_databases(source, &mut table);
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
-    // Procedures for the bundles of earlier releases add `join` to a file that now has `auto_join`.
-    extensions.auto_join = flag(source, &mut table, "auto_join", false) && !(join && extensions.is_from_init);
+    extensions.auto_join = flag(source, &mut table, "auto_join", false) && !join;
+    extensions.founds_unanimously = flag(source, &mut table, "found_unanimously", false);
     extensions.join_secret = join_secret(source, &mut table);
     let ignores_members = !extensions.auto_join && (join || has_state);
     let members = members(source, &mut table, ignores_members, ports);

@@ -144,8 +144,10 @@ fn shard_linker(
     extensions: &Extensions,
     stop: CancellationToken,
 ) -> impl FnOnce(Arc<Transport>) + use<> {
-    let (seeds, secret) = (extensions.shard_seeds.clone(), extensions.join_secret.clone());
-    let node = node.clone();
+    // On `redis-server`, the passwords can be all that protects the peer port.
+    let derived = (extensions.peer_secret.clone()).filter(|_| !extensions.allow_plaintext_peers);
+    let secret = extensions.join_secret.clone().or(derived);
+    let (node, seeds) = (node.clone(), extensions.shard_seeds.clone());
     move |transport| {
         tokio::spawn(stop.run_until_cancelled_owned(node::link_shards(node, transport, seeds, secret)));
     }
@@ -318,13 +320,15 @@ fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
             .stop_delay
             .map_or(extensions.slots.is_some(), |delay| !delay.is_zero()),
         auto_join: extensions.auto_join,
-        founds_unanimously: extensions.is_from_init && !extensions.auto_join,
+        founds_unanimously: extensions.founds_unanimously && !extensions.auto_join,
         join_secret: extensions.join_secret.clone(),
         rejects_peers: extensions.rejects_peers,
         is_volatile: extensions.is_volatile,
         skips_feed_history: extensions.skips_feed_history,
         peer_secret: extensions.peer_secret.clone(),
         stores_peer_secret: extensions.stores_peer_secret,
+        has_redis_password: extensions.has_redis_password,
+        admits_unproven_peers: extensions.allow_plaintext_peers,
         priority: extensions.priority,
         slots: extensions.slots,
         awaits_split: extensions.awaits_split,

@@ -1,12 +1,11 @@
 //! Binds a node's ports, so that one in use is detected before the disk is touched.
 
-use std::io;
 use std::net::SocketAddr;
 
 use tokio::net::TcpListener;
 
 use super::ServerError;
-use crate::config::{Exposure, Settings};
+use crate::config::Settings;
 use crate::net::unix::{SocketFile, UnixSocket};
 use crate::net::{self, ListenError, Sockets};
 
@@ -41,14 +40,6 @@ impl Listeners {
             None => None,
         };
         Ok(Listeners { clients, peer, admin })
-    }
-
-    pub(super) fn exposure(&self, has_peer_tls: bool) -> io::Result<Exposure> {
-        let (client, peer) = (
-            self.clients.address().unwrap_or(net::LOCAL),
-            self.peer.local_addr()?,
-        );
-        Ok(Exposure::bound(client, peer, has_peer_tls))
     }
 }
 

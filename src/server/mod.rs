@@ -183,10 +183,7 @@ async fn serve(
     let budget = Budget::acquire(config, settings.extensions.slots.is_some()).map_err(ServerError::Start)?;
     let tls = Ports::open(config)?;
     let listeners = Listeners::bind(settings).await?;
-    let exposure = listeners
-        .exposure(tls.peer.is_some())
-        .map_err(ServerError::Start)?;
-    for warning in config.warnings().iter().chain(&exposure.warnings(settings)) {
+    for warning in config.warnings().iter().chain(&settings.extensions.warnings) {
         tracing::warn!("{warning}");
     }
     let systemd = Arc::new(Systemd::from_environment());
@@ -209,7 +206,7 @@ async fn serve(
     let (node, saver) = (running.node.clone(), running.saver.clone());
     let (announcer, reported) = (Arc::clone(&systemd), node.clone());
     let reporter = tokio::spawn(async move { announcer.report(&reported).await });
-    let reloader = Reloader::new(config_file, settings, exposure, tls, &running);
+    let reloader = Reloader::new(config_file, settings, tls, &running);
     let hangups = Notify::new();
     let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
     let mut ended = start_admin(running, listeners.admin, budget.admin, settings);

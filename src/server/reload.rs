@@ -15,7 +15,7 @@ use super::users_digest::users_digest;
 use super::watch::Watch;
 use super::{Health, Ports, Running};
 use crate::client::Service;
-use crate::config::{Exposure, Settings};
+use crate::config::Settings;
 use crate::logging::Logging;
 use crate::net::TlsFiles;
 use crate::node::Node;
@@ -30,7 +30,6 @@ pub(super) struct Reloader<'a> {
     started_with: &'a Settings,
     /// The settings of the last successful reload, with the users in effect.
     current: Arc<Settings>,
-    exposure: Exposure,
     tls: Ports,
     /// Separate from `user_files`, so that a bad certificate cannot delay the revocation of a password.
     tls_files: Watch,
@@ -46,7 +45,6 @@ impl<'a> Reloader<'a> {
     pub(super) fn new(
         file: Option<&'a Path>,
         started_with: &'a Settings,
-        exposure: Exposure,
         tls: Ports,
         running: &Running,
     ) -> Reloader<'a> {
@@ -54,7 +52,6 @@ impl<'a> Reloader<'a> {
             file,
             started_with,
             current: Arc::new(started_with.clone()),
-            exposure,
             tls,
             tls_files: Watch::new(tls_paths(started_with)),
             user_files: Watch::new(started_with.extensions.user_sources.files()),
@@ -99,11 +96,13 @@ impl<'a> Reloader<'a> {
     /// Applies all reloadable keys, or none if a file is invalid.
     async fn reload(&mut self, logging: &Logging) -> anyhow::Result<()> {
         let (file, current) = (self.file.map(Path::to_owned), Arc::clone(&self.current));
+        let running = self.started_with.config.clone();
         let loaded = spawn_blocking(move || {
             let settings = match file {
                 Some(file) => Settings::load(&file)?,
                 None => current.with_current_users()?,
             };
+            settings.check_exposure_of(&running)?;
             let tls = Ports::load(&settings.config.tls)?;
             anyhow::Ok((Arc::new(settings), tls))
         });
@@ -126,14 +125,7 @@ impl<'a> Reloader<'a> {
         if !changed.is_empty() {
             tracing::warn!(changed, "these changes take effect only after a restart");
         }
-        let had_auth = self.current.config.users.is_some();
-        if had_auth && config.users.is_none() && !settings.extensions.allow_unauthenticated_clients {
-            tracing::warn!(
-                "the [auth] section was removed: every client now has full access without a password. If this is a \
-                 mistake, restore the section and reload"
-            );
-        }
-        for warning in self.exposure.warnings(&settings) {
+        for warning in &settings.extensions.warnings {
             tracing::warn!("{warning}");
         }
         self.adopt(Arc::clone(&settings));

@@ -1,13 +1,14 @@
-//! Both sides of a connection prove that they know a password, before the handshake. `redis-server` sets it, so that
-//! the peer port does not bypass the password of the client port. The `stored_secret` serves as a second password.
+//! Both sides of a connection prove that they know a password, before the handshake, so that the peer port does not
+//! bypass the login of the client port. It is `cluster.secret_file`, or else comes from the passwords of
+//! `redis-server`. The `stored_secret` serves as a second password.
 //!
 //! The exchange has the frames and MACs of `join`. The dialing side proves first, so connecting yields nothing to test
 //! guesses against. Later frames have no MAC: only TLS protects against a host that can intercept traffic.
 //!
 //! The proof of the stored secret is the content that the proof of the password signs. Release 0.1.5 ignores it.
 //!
-//! Releases before feature level 6 lack the exchange. A cluster that may still have such members exempts them, until it
-//! reaches that level and so rejects them anyway.
+//! Releases before feature level 9 prove only the passwords of `redis-server`, and those before level 6 nothing. A
+//! cluster that may still have such members exempts them, until it reaches that level and so rejects them anyway.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ pub(super) const OPENING: &[u8] = b"password";
 pub(crate) struct PeerPassword {
     /// Without it, the node admits every peer.
     pub(crate) secret: Option<JoinSecret>,
-    /// A peer that does not support this feature level needs no proof. With 0, all do.
+    /// A peer that does not support this feature level needs no proof. With 0, all do, and with the maximum, none.
     pub(crate) required_from_level: u32,
     pub(crate) stored: Option<Arc<StoredSecret>>,
 }

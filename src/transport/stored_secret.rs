@@ -1,4 +1,4 @@
-//! The secret that the members store, with which they admit each other while their clients' passwords differ.
+//! The secret that the members store, with which they admit each other while their configured secrets or passwords differ.
 //!
 //! It is never in the log or the state, so no snapshot, backup or history has it. A node that has one sends it to each
 //! member that it has connected to, and again when it changes. The recipient keeps the greater of the two, so all
@@ -150,13 +150,13 @@ impl Transport {
         let stored = self.shared.password.stored.as_ref();
         let Some((stored, current)) = stored.and_then(|stored| Some((stored, stored.current()?))) else {
             return Err(RotationError::Rejected(
-                "this node stores no secret: only the members of a redis-server cluster at feature level 7 do, unless \
-                 they have tls.peer or cluster.secret_file".into(),
+                "this node stores no secret: only members without tls.peer do, if they have cluster.secret_file or run \
+                 as redis-server".into(),
             ));
         };
         self.offer_to_all(current).await.map_err(|failure| {
             RotationError::Rejected(format!(
-                "{failure}. All members must be running, with the same password and users"
+                "{failure}. All members must be running, with the same secret, or password and users"
             ))
         })?;
         let failed = |error| RotationError::Rejected(format!("cannot store a new secret: {error}"));

@@ -214,15 +214,3 @@ fn the_cli_logs_in_again_after_reconnecting() {
     drop(child.stdin.take());
     assert!(child.wait().unwrap().success());
 }
-
-#[test]
-fn losing_authentication_at_a_reload_is_a_warning() {
-    let cluster = Cluster::start(1);
-    cluster.reconfigure(1, "[cluster]", &section(None));
-    cluster.reload(1);
-    cluster.reconfigure(1, &section(None), "[cluster]");
-    cluster.reload(1);
-    cluster.reload(1);
-    assert_eq!(cluster.log_lines(1, &["WARN", "[auth] section was removed"]), 1);
-    assert_eq!(cluster.log_lines(1, &["not a loopback address"]), 0);
-}

@@ -16,6 +16,7 @@ mod threads;
 mod tmpfs;
 
 mod absences;
+mod access;
 mod auth;
 mod auto_join;
 mod backlogs;

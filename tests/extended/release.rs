@@ -85,7 +85,30 @@ releases! {
     #[ignore = "slow"] v0_1_3: "0.1.3", V4, "upgrade raftline";
     #[ignore = "slow"] v0_1_4: "0.1.4", V5, "upgrade raftline";
     #[ignore = "slow"] v0_1_5: "0.1.5", V6, "upgrade raftline";
-    v0_1_6: "0.1.6", V7, "upgrade raftline";
+    #[ignore = "slow"] v0_1_6: "0.1.6", V7, "upgrade raftline";
+    v0_1_7: "0.1.7", V8, "upgrade raftline";
+}
+
+mod with_binary {
+    use super::*;
+    use crate::access::{assert_excluded_without_secret, with_secret};
+
+    #[test]
+    fn members_with_a_secret_upgrade_under_load_and_then_require_it() {
+        let Some(old) = v0_1_7::RELEASE.binary() else {
+            return skip("needs the released binaries; run .ci/release-checks upgrade");
+        };
+        let mut cluster = with_secret(&old);
+        under_load(&mut cluster, &v0_1_7::RELEASE, |cluster, progress| {
+            for id in cluster.ids() {
+                replace(cluster, id, &raftline());
+                cluster.make_leader(id);
+                progress();
+            }
+            assert_level_rises(cluster);
+        });
+        assert_excluded_without_secret(&mut cluster);
+    }
 }
 
 impl Release {

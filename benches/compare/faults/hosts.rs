@@ -210,7 +210,8 @@ impl<'a> Hosts<'a> {
                 };
                 format!(
                     "[node]\nid = {host}\ndata_dir = \"data\"\n[listen]\nclient = \"{own}:{PORT}\"\n\
-                     peer = \"{own}:7239\"\n[cluster]\nname = \"{SERVICE}\"\nmembers = [{}]\n",
+                     peer = \"{own}:7239\"\nallow_unauthenticated_clients = true\nallow_plaintext_peers = true\n\
+                     [cluster]\nname = \"{SERVICE}\"\nmembers = [{}]\n",
                     HOSTS.map(member).join(", ")
                 )
             }

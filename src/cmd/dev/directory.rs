@@ -133,7 +133,8 @@ impl Directory {
         format!(
             "# Written by `raftline dev` whenever it starts.\n\
              [node]\nid = {}\ndata_dir = {data_dir}\n\n\
-             [listen]\nclient = \"{bind}:{}\"\npeer = \"127.0.0.1:{}\"\nadmin = \"{bind}:{}\"\n\n\
+             [listen]\nclient = \"{bind}:{}\"\npeer = \"127.0.0.1:{}\"\nadmin = \"{bind}:{}\"\n\
+             allow_unauthenticated_clients = true\n\n\
              [cluster]\nname = \"{CLUSTER_NAME}\"\nmembers = [\n{members}]\n{delivery}\n{shard}{redis}\
              [raft]\nheartbeat_interval = \"{}\"\nelection_timeout = \"{}\"\ndisk_stall_timeout = \"{}\"\n\
              read_mode = \"{read_mode}\"\n\n\

@@ -60,6 +60,7 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
         return Ok(process::restart(name, &arguments, &flags)?);
     }
     peers::protect(&flags, &mut settings);
+    settings.check_exposure().map_err(Failure::usage)?;
     if flags.persistence.is_off() {
         notes.push(volatile::configure(&mut settings));
     }

@@ -5,12 +5,15 @@ use crate::client::{DEFAULT_USER, sha256_hex};
 use crate::config::{Extensions, Settings};
 use crate::transport::JoinSecret;
 
-/// Sets what peers must prove, unless TLS replaces the proof or the operator has turned it off.
+/// Sets what peers prove, unless TLS replaces the proof. `cluster.secret_file` takes the place of the passwords.
 pub(super) fn protect(flags: &Flags, settings: &mut Settings) {
-    if settings.config.tls.peer.is_none() && !settings.extensions.allow_plaintext_peers {
+    if settings.config.tls.peer.is_none() {
         let extensions = &mut settings.extensions;
-        extensions.peer_secret = secret(flags, extensions);
-        extensions.stores_peer_secret = extensions.join_secret.is_none();
+        let derived = secret(flags, extensions);
+        extensions.has_redis_password = derived.is_some();
+        extensions.peer_secret = extensions.peer_secret.take().or(derived);
+        // Also without a password, so that the members can be given one, or lose it, one at a time.
+        extensions.stores_peer_secret = true;
     }
 }
 
@@ -32,8 +35,5 @@ fn secret(flags: &Flags, extensions: &Extensions) -> Option<JoinSecret> {
     }
     // The prefix keeps the secret apart from the hashes that ACL commands show.
     let derived = sha256_hex(&[b"raftline peers ".as_slice(), &passwords.concat()].concat());
-    extensions
-        .join_secret
-        .clone()
-        .or(JoinSecret::new(derived.as_bytes()))
+    JoinSecret::new(derived.as_bytes())
 }

@@ -280,11 +280,7 @@ fn a_redis_url_has_a_default_port_and_errors_hide_its_password() {
         Url::parse("rediss://u:p@ss/@[::1]/2").unwrap().address(),
         "[::1]:6379"
     );
-    for url in [
-        "http://:secret@a",
-        "redis://:secret@a/x",
-        "redis://:secret@",
-    ] {
+    for url in ["http://:secret@a", "redis://:secret@a/x", "redis://:secret@"] {
         assert!(!format!("{:#}", Url::parse(url).err().unwrap()).contains("secret"));
     }
 }

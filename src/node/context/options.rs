@@ -72,6 +72,10 @@ pub struct Settings {
     pub(crate) join_secret: Option<JoinSecret>,
     /// The node closes its peer listener, on which a local process could bypass the password.
     pub(crate) rejects_peers: bool,
+    /// `listen.allow_plaintext_peers`: this node proves `peer_secret` where it can, but requires no proof.
+    pub(crate) admits_unproven_peers: bool,
+    /// This is a `redis-server` with a password.
+    pub(crate) has_redis_password: bool,
     /// What peers must prove that they know.
     pub(crate) peer_secret: Option<JoinSecret>,
     /// The members also admit each other by a secret that they store.

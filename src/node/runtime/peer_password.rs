@@ -12,22 +12,28 @@ use crate::storage::Identity;
 use crate::storage::fs::{RealFs, durable_replace};
 use crate::transport::{PeerPassword, Secret, StoredSecret};
 
-/// Every release that supports this level can prove the password.
-const LEVEL: FeatureLevel = FeatureLevel::V6;
-
 /// In the data directory. It holds [`Secret::encode`], and only its owner can read it.
 pub(super) const SECRET_NAME: &str = "peer-secret";
 
+/// Every release that supports this level proves the secret of a node with these settings.
+fn proof_level(settings: &Settings) -> FeatureLevel {
+    match settings.has_redis_password {
+        true => FeatureLevel::V6,
+        false => FeatureLevel::V9,
+    }
+}
+
 /// Whether the log has raised the cluster to that level. A leader proposes it only after every member was upgraded, so
 /// the entry need not be committed.
-pub(super) fn is_upgraded(loaded: &Loaded) -> bool {
+pub(super) fn is_upgraded(settings: &Settings, loaded: &Loaded) -> bool {
+    let needed = proof_level(settings);
     let raises = |entry: &Entry| match &entry.payload {
         Payload::Command(bytes) => {
-            matches!(decode_control(bytes), Some(Control::RaiseLevel(level)) if level >= LEVEL)
+            matches!(decode_control(bytes), Some(Control::RaiseLevel(level)) if level >= needed)
         }
         _ => false,
     };
-    loaded.store.level() >= LEVEL || loaded.recovered.entries.iter().any(raises)
+    loaded.store.level() >= needed || loaded.recovered.entries.iter().any(raises)
 }
 
 /// A new or single node has no older peers, unless the operator has pinned the level for them.
@@ -40,17 +46,21 @@ pub(super) fn choose(
 ) -> PeerPassword {
     let secret = settings.peer_secret.clone();
     let has_peers = identity.cluster_id.is_some() && members.others(identity.node_id).next().is_some();
-    let is_pinned = settings.max_feature_level.is_some_and(|pin| pin < LEVEL.0);
-    let has_exemption = secret.is_some() && !is_upgraded && (has_peers || is_pinned);
-    if has_exemption {
+    let level = proof_level(settings);
+    let is_pinned = settings.max_feature_level.is_some_and(|pin| pin < level.0);
+    let required_from_level = if settings.admits_unproven_peers {
+        u32::MAX
+    } else if secret.is_some() && !is_upgraded && (has_peers || is_pinned) {
         tracing::warn!(
-            "the peer port admits releases before 0.1.5 without the password, until the cluster reaches feature \
-             level {LEVEL}"
+            "the peer port admits earlier releases without the secret, until the cluster reaches feature level {level}"
         );
-    }
+        level.0
+    } else {
+        0
+    };
     PeerPassword {
         secret,
-        required_from_level: if has_exemption { LEVEL.0 } else { 0 },
+        required_from_level,
         stored: settings.stores_peer_secret.then(|| open_secret(dir)),
     }
 }

@@ -62,7 +62,7 @@ pub async fn run_with(
         loaded = load(options.storage, options.membership, auto_join, archive.clone(), state, &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
-    let is_upgraded = peer_password::is_upgraded(&loaded);
+    let is_upgraded = peer_password::is_upgraded(&settings, &loaded);
     let memory = memory_limit(&queue, &loaded, &dir);
     let (mut storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);

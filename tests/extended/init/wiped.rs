@@ -61,11 +61,11 @@ fn two_of_three_bundles_do_not_found_a_cluster() {
 
 #[test]
 #[ignore = "slow"]
-fn two_of_three_bundles_of_an_earlier_release_do_not_found_a_cluster() {
+fn two_of_three_bundles_without_auto_join_do_not_found_a_cluster() {
     let it = Deployment::new();
     it.sh(
         0,
-        "raftline init --dir prod $N1 $N2 $N3; sed -i '/^auto_join/d; /^# Keep/d' prod/*/raftline.toml",
+        "raftline init --dir prod $N1 $N2 $N3; sed -i 's/^auto_join/found_unanimously/' prod/*/raftline.toml",
     );
     a_wiped_majority_waits_for_a_restore(it);
 }
