@@ -2,7 +2,9 @@
 
 use std::io::ErrorKind;
 use std::num::NonZeroU64;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, bail};
 use clap::{ArgGroup, Args, value_parser};
@@ -16,7 +18,7 @@ use crate::config::{ConfigError, LogFormat, Settings};
 use crate::logging::{Logging, print_error};
 use crate::node::NodeError;
 use crate::server::{self, ServerError, Startup};
-use crate::storage::{OpenError, has_node_data, owner};
+use crate::storage::{OpenError, has_node_data, is_contradicted, owner};
 use crate::systemd::Systemd;
 
 /// Arguments of `raftline serve`.
@@ -91,9 +93,18 @@ pub(super) fn run_node(
     startup: Option<Startup>,
     logging: Logging,
 ) -> Result<(), Failure> {
+    // `redis-server` has consumed its standard input and hidden its arguments.
+    let can_restart = startup.is_none();
     let (code, text) = match server::run_from(file, settings, startup, &logging) {
         Ok(()) => return Ok(()),
         Err(ServerError::Interrupted) => return Err(Failure::Interrupted),
+        Err(ServerError::Node(NodeError::Rebuild))
+            if can_restart && is_contradicted(&settings.config.node.data_dir) =>
+        {
+            tracing::warn!("restarting, to keep the contradicted log and resync from the other nodes");
+            drop(logging);
+            return Err(restart().into());
+        }
         Err(error) => describe(error, settings),
     };
     if settings.config.log.format != LogFormat::Text && tracing::enabled!(tracing::Level::ERROR) {
@@ -104,6 +115,17 @@ pub(super) fn run_node(
         print_error(&format!("raftline: {text}"));
     }
     Err(Failure::Exit(code))
+}
+
+/// Replaces this process, so that a node reports lost writes even if no supervisor restarts it. Returns only an error.
+fn restart() -> anyhow::Error {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+        Err(error) => error,
+    };
+    anyhow::Error::new(error).context("cannot restart this node; start it again")
 }
 
 /// The settings for `--data-dir`. Environment variables override them as they would a file.

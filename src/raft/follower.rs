@@ -128,7 +128,13 @@ impl Raft {
             recovering: self.is_recovering(),
             ..response_to(&request)
         };
-        if !self.log.holds(request.prev_log) {
+        let matches = self.log.holds(request.prev_log);
+        if (!matches || request.prev_log.index < self.known_commit_index())
+            && self.notice_contradicting_entries(&request)
+        {
+            return;
+        }
+        if !matches {
             let conflict = Some(self.log.conflict_at(request.prev_log.index));
             let rejected = AppendEntriesResponse { conflict, ..response };
             self.send(from, request_id, Message::AppendEntriesResponse(rejected));
@@ -161,7 +167,7 @@ impl Raft {
 
     fn append_entries(&mut self, entries: Vec<Entry>) -> bool {
         let last = self.log.last().index;
-        match self.log.merge(entries, self.commit_index) {
+        match self.log.merge(entries, self.known_commit_index()) {
             Err(conflict) => {
                 tracing::error!(
                     ours = %conflict.ours, theirs = %conflict.theirs,
@@ -207,6 +213,9 @@ impl Raft {
             return;
         }
         let named = request.leader_commit;
+        if self.notice_contradiction(named) {
+            return;
+        }
         self.notice_lost_entries(named);
         // If the log has the named entry, it matches up to there (Raft 5.3). This restores `matched` after a restart or
         // a failed election.

@@ -22,11 +22,13 @@
 //! - **Membership changes** (Diss. 4; `reconfigure`, `catch_up`, `membership`). Voters change by joint consensus, one
 //!   change at a time, effective on append. A new server is a learner until it has caught up.
 //! - **Recovery** (`recovering`). A server that lost its log is excluded from quorums until it has resynced.
+//! - **Contradictions** (`contradiction`). A server keeps committed entries that the others have lost.
 //! - **Durability** (`ready`). A message is sent only after the state that it describes is durable.
 //!
 //! `docs/internals/raft.md` lists the main differences from the paper, and the remaining risks.
 
 mod catch_up;
+mod contradiction;
 mod distance;
 mod election;
 mod follower;
@@ -76,6 +78,7 @@ pub use options::Options;
 pub use progress::Window;
 pub use ready::{ReadReady, Ready};
 pub use reconfigure::{Change, ChangeError};
+pub(crate) use skip::SKIP_DISTANCE_MIN;
 pub use types::{
     Addresses, Batch, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotHeader, Term,
     Ticks,

@@ -126,6 +126,9 @@ pub struct Raft {
     pub(super) recovering: Option<Recovering>,
     /// Acknowledged entries were found missing at runtime, and the driver has not been told yet.
     pub(super) has_lost_entries: bool,
+    /// See [`Raft::recall_committed`].
+    pub(super) recalled_commit_index: Index,
+    pub(super) is_contradicted: bool,
     /// When the current term and vote became durable; cleared once a leader is heard from.
     pub(super) vote_written: Option<Ticks>,
     /// The number of this server's elections that timed out since it last knew a leader.
@@ -204,6 +207,8 @@ impl Raft {
             ready_reads: Vec::new(),
             recovering: recovered.recovering.then(Recovering::default),
             has_lost_entries: false,
+            recalled_commit_index: Index(0),
+            is_contradicted: false,
             is_rejected: false,
             vote_written: None,
             undecided_elections: 0,

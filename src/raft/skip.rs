@@ -12,6 +12,9 @@ use super::journal::StepDown;
 use super::node::{Raft, Role};
 use super::types::{Index, Term};
 
+/// The least distance of a skip: far more than leaders can append before they have skipped, a few entries per election.
+pub(crate) const SKIP_DISTANCE_MIN: u64 = 100_000;
+
 impl Raft {
     /// Lets an empty server install a first state from outside its cluster, whose snapshot has this term.
     /// [`Raft::install_snapshot`] must follow at once. No other server can lead, so this one campaigns early.

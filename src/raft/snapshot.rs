@@ -304,7 +304,7 @@ impl Raft {
     /// Queues a snapshot chunk for the driver, unless this server already has the entries that the snapshot covers.
     pub(super) fn on_install_snapshot(&mut self, from: NodeId, request_id: u64, request: InstallSnapshot) {
         let last = request.header.last;
-        if !self.accept_leader(from) || self.contradicts(last) {
+        if !self.accept_leader(from) || self.notice_contradiction(last) || self.contradicts(last) {
             return;
         }
         if let Role::Follower(follower) = &mut self.role {

@@ -1,8 +1,10 @@
 //! Lets a restart stream the applied part of the log instead of loading it: see `wal::applied_mark`.
 
+use super::datadir::LOG_DIR_NAME;
 use super::error::{DiskError, OpenError};
 use super::fs::Fs;
 use super::recovery::DataDir;
+use super::wal::applied_mark;
 use super::{Options, Recovered, Storage};
 use crate::raft::{Entry, EntryId, Membership};
 
@@ -38,6 +40,16 @@ impl<F: Fs> Storage<F> {
     ) -> Result<(), E> {
         let (after, upto) = (self.newest.unwrap_or_default(), self.skipped.unwrap_or_default());
         self.wal.read_entries(after.index, upto.index, visit)
+    }
+
+    /// The entry that [`Storage::mark_committed`] has recorded, also before this start.
+    pub(crate) fn commit_mark(&self) -> Option<EntryId> {
+        let path = self
+            .options
+            .dir
+            .join(LOG_DIR_NAME)
+            .join(applied_mark::COMMIT_NAME);
+        applied_mark::read(&self.fs, &path, self.identity.incarnation)
     }
 
     /// Records that this entry is committed, unless it is not in the log yet. [`Storage::mark_end`] syncs the record.

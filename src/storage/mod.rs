@@ -58,6 +58,7 @@ pub(crate) use self::history::deletions::{Deletion, Deletions};
 pub(crate) use self::history::files as history_files;
 pub(crate) use self::history::reader::HistoryReader;
 pub(crate) use self::history::{CacheBound, HISTORY_DEFAULT, HistoryExtent, Point};
+pub(crate) use self::recovery::contradicted::{contradicted_dirs, is_contradicted};
 pub use self::recovery::{Examined, examine};
 pub(crate) use self::recovery::{
     copy::mend_copy, has_snapshot_beyond_log, open_frozen, quarantine::remove_spares,

@@ -60,6 +60,7 @@ mod regressions;
 mod release;
 mod restores;
 mod retries;
+mod rollbacks;
 mod round_trips;
 mod scans;
 mod scripts;

@@ -2,6 +2,7 @@
 //! resources and the other shards to its view.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -18,6 +19,8 @@ type Meter = Box<dyn Fn(&mut Resources) + Send>;
 pub struct HostCheck {
     check: Arc<Mutex<Option<Check>>>,
     lasting_problem: Arc<OnceLock<String>>,
+    /// The directories with logs that a leader has contradicted.
+    contradicted: Arc<OnceLock<Vec<PathBuf>>>,
     users_digest: Arc<AtomicU64>,
     meter: Arc<Mutex<Option<Meter>>>,
     pub(in crate::node) directory: Arc<Directory>,
@@ -33,6 +36,11 @@ impl HostCheck {
         self.lasting_problem.get_or_init(|| problem);
     }
 
+    /// Reports each of these directories until the operator removes it.
+    pub(in crate::node) fn set_contradicted(&self, dirs: Vec<PathBuf>) {
+        self.contradicted.get_or_init(|| dirs);
+    }
+
     pub fn set_users_digest(&self, digest: u64) {
         self.users_digest.store(digest, Ordering::Relaxed);
     }
@@ -46,6 +54,20 @@ impl HostCheck {
         let check = lock(&self.check);
         let mut problems = check.as_ref().map(|check| check(membership)).unwrap_or_default();
         problems.extend(self.lasting_problem.get().cloned());
+        let kept = self
+            .contradicted
+            .get()
+            .into_iter()
+            .flatten()
+            .filter(|dir| dir.exists());
+        problems.extend(kept.map(|dir| {
+            format!(
+                "the cluster has lost acknowledged writes: a leader contradicted entries that this node had applied. \
+                 They are in {}, which `raftline backup --stale --data-dir` reads: recover what you need, then remove \
+                 that directory",
+                dir.display()
+            )
+        }));
         problems.extend(self.directory.map().problems());
         problems
     }

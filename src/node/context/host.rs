@@ -115,6 +115,10 @@ pub trait Host {
     /// Durably marks the data directory to be emptied and resynced on the next start, then notifies the replica.
     fn mark_rebuild(&mut self);
 
+    /// Makes the next resync keep the log and the snapshots. [`Host::mark_rebuild`] follows.
+    #[doc(hidden)]
+    fn keep_contradicted(&mut self) {}
+
     /// Durably records that this node has recovered the entries that it lost, so that it may vote again.
     fn clear_recovering(&mut self);
 

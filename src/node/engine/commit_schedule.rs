@@ -1,4 +1,5 @@
-//! When the commit mark is written. Readers of the history rely on it to tell which entries are committed.
+//! When the commit mark is written. Readers of the history, and a restarted node, learn from it which entries are
+//! committed.
 
 use crate::node::context::Context;
 use crate::raft::{EntryId, Index, Ticks};
@@ -6,13 +7,19 @@ use crate::raft::{EntryId, Index, Ticks};
 /// The minimum time between two marks.
 const INTERVAL_MS: u64 = 100;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct CommitSchedule {
     marked: Index,
     not_before: Ticks,
 }
 
 impl CommitSchedule {
+    /// A restarted node starts behind its mark, which must not move back.
+    pub(super) fn new(marked: Index) -> CommitSchedule {
+        let not_before = Ticks::default();
+        CommitSchedule { marked, not_before }
+    }
+
     /// When the next mark is due; `None` if the last one is current.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         (cx.store.applied() > self.marked.0).then_some(self.not_before)

@@ -73,6 +73,7 @@ pub struct Engine {
 
 impl Engine {
     pub(crate) fn new(start: Start, shared: Arc<Shared>, now: Now) -> Engine {
+        let commit_mark = CommitSchedule::new(start.raft.recalled_commit_index());
         let replica = Replica::new(start.options, start.raft, start.store, now)
             .with_snapshot(start.snapshot)
             .with_deletions(shared.deletions.clone())
@@ -90,7 +91,7 @@ impl Engine {
             replica,
             shared,
             limit: pressure::Limit::default(),
-            commit_mark: CommitSchedule::default(),
+            commit_mark,
             users: Arc::default(),
             own_record: OwnRecord::default(),
             idle_until: None,

@@ -128,7 +128,7 @@ impl Rebuilds {
     }
 
     /// Records in the data directory that a resync has finished or is needed.
-    pub fn update_marks(&mut self, recovered: bool, recovering: bool, host: &mut impl Host) {
+    pub fn update_marks(&mut self, cx: &Context, recovered: bool, recovering: bool, host: &mut impl Host) {
         if recovered {
             host.clear_recovering();
         }
@@ -136,7 +136,11 @@ impl Rebuilds {
         if is_granted {
             tracing::warn!("RAFT REBUILD marked the data directory for a resync");
         }
-        if recovering || is_granted {
+        let is_contradicted = cx.raft.is_contradicted() && !self.is_ending;
+        if is_contradicted {
+            host.keep_contradicted();
+        }
+        if recovering || is_granted || is_contradicted {
             host.mark_rebuild();
             self.is_ending = true;
         }

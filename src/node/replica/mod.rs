@@ -428,7 +428,7 @@ impl<C> Replica<C> {
         if self.cx.raft.is_transferring() {
             messages.retain(|envelope| !would_advance_time(&self.cx, envelope));
         }
-        self.rebuilds.update_marks(recovered, recovering, host);
+        self.rebuilds.update_marks(&self.cx, recovered, recovering, host);
         // Only the leader knows that this node has lost entries, and must not forget it before the mark is durable. Nor
         // may it count on a node that is about to be rebuilt, however long the marking takes.
         let lease_messages = self.cx.raft.take_lease_messages();

@@ -152,6 +152,10 @@ impl Host for Io {
         self.transport.set_members(members);
     }
 
+    fn keep_contradicted(&mut self) {
+        self.disk.submit(Job::KeepContradicted);
+    }
+
     fn mark_rebuild(&mut self) {
         self.disk.submit(Job::MarkRebuild);
     }

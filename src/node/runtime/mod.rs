@@ -82,10 +82,11 @@ pub enum NodeError {
     /// A write to the disk failed.
     #[error("{0}; the node is stopping because the state of its disk is unknown")]
     Disk(String),
-    /// RAFT REBUILD was requested, or the data directory lacks what this node has acknowledged.
+    /// RAFT REBUILD was requested, the data directory lacks what this node has acknowledged, or a leader has
+    /// contradicted it.
     #[error(
-        "this node is marked for a rebuild, because of RAFT REBUILD or because its data directory lacks \
-         acknowledged entries: restart it (systemd does so automatically) to resync from the other nodes"
+        "this node is marked for a rebuild, because of RAFT REBUILD or because its log and the leader's disagree \
+         on acknowledged entries: restart it (systemd does so automatically) to resync from the other nodes"
     )]
     Rebuild,
     /// The log holds an entry that this version cannot decode.

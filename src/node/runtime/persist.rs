@@ -45,6 +45,8 @@ pub enum Job {
     ReleaseHistory,
     /// [`Done::FreeSpace`] follows.
     MeasureFreeSpace,
+    /// Make the next resync keep the log and the snapshots.
+    KeepContradicted,
     /// Mark the data directory for a resync on the next start; [`Done::MarkedRebuild`] follows.
     MarkRebuild,
     /// Record that the resync is complete.

@@ -20,6 +20,7 @@ pub(super) struct Replayed {
     last: Option<EntryId>,
     bytes: u64,
     memberships: Vec<Entry>,
+    commit_mark: Option<EntryId>,
 }
 
 impl Replayed {
@@ -36,6 +37,7 @@ impl Replayed {
             last: None,
             bytes: 0,
             memberships: Vec::new(),
+            commit_mark: storage.commit_mark(),
         };
         let journal = shared.links.journal();
         journal.skip_to(store.applied());
@@ -82,7 +84,9 @@ impl Replayed {
     /// Starts the Raft core after these entries.
     pub(super) fn resume(&self, options: raft::Options, recovered: raft::Recovered, now: Ticks) -> Raft {
         let base = self.last.unwrap_or(recovered.snapshot);
-        Raft::resume(options, recovered, (base, self.bytes), &self.memberships, now)
+        let mut raft = Raft::resume(options, recovered, (base, self.bytes), &self.memberships, now);
+        raft.recall_committed(self.commit_mark.unwrap_or_default());
+        raft
     }
 }
 

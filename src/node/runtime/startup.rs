@@ -192,6 +192,8 @@ async fn load(
         }
         let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history, &shared)?;
         shared.deletions.open(&storage.dir);
+        let contradicted = storage::contradicted_dirs(&storage.dir).map_err(storage::OpenError::from)?;
+        shared.health_check.set_contradicted(contradicted);
         Ok((loaded, history, replayed, joining))
     };
     queue.while_loading(open).await?

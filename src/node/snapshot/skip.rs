@@ -8,7 +8,7 @@
 
 use crate::kv::Store;
 use crate::node::context::{Context, Host, Received};
-use crate::raft::{Index, SnapshotHeader, Ticks};
+use crate::raft::{Index, SKIP_DISTANCE_MIN, SnapshotHeader, Ticks};
 use crate::storage::Committed;
 
 /// The clock's index is 0 at the start of 2026. At this rate it has at most 14 digits until 2041, which is all that
@@ -19,10 +19,8 @@ const INDEXES_PER_MS: u64 = 200;
 const CLOCK_INDEX_MIN: u64 = 5_000_000_000_000;
 /// Keeps revisions exact in a double, whatever the clock says.
 const CLOCK_INDEX_MAX: u64 = (1 << 53) - (1 << 48);
-/// More than the entries that leaders can append before they have skipped, a few per election.
-const DISTANCE_MIN: u64 = 100_000;
-/// How far quick restores can lead the clock, each by [`DISTANCE_MIN`].
-const LEAD_MAX: u64 = 100 * DISTANCE_MIN;
+/// How far quick restores can lead the clock, each by [`SKIP_DISTANCE_MIN`].
+const LEAD_MAX: u64 = 100 * SKIP_DISTANCE_MIN;
 const RETRY_MS: u64 = 5000;
 
 fn clock_index(store: &Store) -> u64 {
@@ -53,7 +51,7 @@ pub(crate) fn has_skipped(index: u64) -> bool {
 }
 
 fn first_index(store: &Store) -> u64 {
-    clock_index(store).max(store.applied().saturating_add(DISTANCE_MIN))
+    clock_index(store).max(store.applied().saturating_add(SKIP_DISTANCE_MIN))
 }
 
 /// The snapshot at the new index, until it is durable.

@@ -378,7 +378,7 @@ impl<F: Fs> Storage<F> {
         has_freed.then(|| self.obsolete(rest))
     }
 
-    /// Records that this entry is committed, for readers of the history. Ignores an entry that is not in the log.
+    /// Records that this entry is committed, in the commit mark. Ignores an entry that is not in the log.
     pub(crate) fn mark_committed(&mut self, id: EntryId) -> Result<(), DiskError> {
         if self.poisoned.is_some() || !self.wal.holds(id) {
             return Ok(());

@@ -24,6 +24,7 @@
 //! | Valid, from another batch of this segment or from a later segment | Corruption |
 //! | Invalid | Corruption, because nothing proves that the sector was unused |
 
+pub(super) mod contradicted;
 pub(super) mod copy;
 pub(super) mod quarantine;
 pub(super) mod salvage;

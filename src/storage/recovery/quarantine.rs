@@ -16,16 +16,16 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{DataDir, is_data_file};
+use super::{DataDir, contradicted, is_data_file};
 use crate::raft::HardState;
 use crate::storage::datadir::identity::{self, Identity, LogState};
-use crate::storage::datadir::{LOG_DIR_NAME, ballast, create_dir, list, remove_files};
+use crate::storage::datadir::{LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, ballast, create_dir, list, remove_files};
 use crate::storage::error::DiskError;
 use crate::storage::fs::Fs;
 use crate::storage::wal::segment::Name;
 
 /// Where corrupt logs and snapshots go, in the data directory.
-const DIR_NAME: &str = "damaged";
+pub(super) const DIR_NAME: &str = "damaged";
 
 pub(super) fn dir<F: Fs>(data_dir: &DataDir<'_, F>) -> PathBuf {
     data_dir.options.dir.join(DIR_NAME)
@@ -49,16 +49,23 @@ pub(crate) fn begin<F: Fs>(
 pub(crate) fn finish<F: Fs>(data_dir: &DataDir<'_, F>, identity: &mut Identity) -> Result<(), DiskError> {
     let (fs, quarantine_dir) = (&data_dir.fs, dir(data_dir));
     create_dir(fs, &quarantine_dir)?;
-    for from in [&data_dir.wal_options.dir, &data_dir.snapshots_dir()] {
+    let kept = contradicted::pending(fs, &data_dir.options.dir);
+    for part in [LOG_DIR_NAME, SNAPSHOTS_DIR_NAME] {
+        let from = &data_dir.options.dir.join(part);
+        let to = kept
+            .as_ref()
+            .map_or_else(|| quarantine_dir.clone(), |kept| kept.join(part));
         remove_obsolete(fs, from)?;
         for name in list(fs, from)?.iter().filter(|name| is_data_file(name)) {
             let path = from.join(name);
-            fs.rename(&path, &quarantine_dir.join(name))
+            fs.rename(&path, &to.join(name))
                 .map_err(DiskError::with("move aside", &path))?;
         }
-        fs.sync_dir(&quarantine_dir)
-            .map_err(DiskError::with("sync", &quarantine_dir))?;
+        fs.sync_dir(&to).map_err(DiskError::with("sync", &to))?;
         sync(fs, from)?;
+    }
+    if let Some(kept) = kept {
+        contradicted::complete(fs, &kept)?;
     }
     identity.log = LogState::Refetching;
     // No data written without fsync remains.

@@ -9,7 +9,8 @@
 //!
 //! Numbers are little-endian. The record lies within one sector and is overwritten in place.
 //!
-//! The commit mark has the same format. It names a recent committed entry, and only readers of the history use it.
+//! The commit mark has the same format. It names a recent committed entry, for readers of the history, and so that a
+//! restarted node notices a leader that contradicts it.
 
 use std::path::Path;
 

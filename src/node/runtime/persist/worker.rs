@@ -25,6 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 enum Write {
     Batch(Batch),
     ClusterId([u8; 16]),
+    KeepContradicted,
     MarkRebuild,
     ClearRecovering,
 }
@@ -131,6 +132,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
         match job {
             Job::Persist(batch) => self.writes.push_back(Write::Batch(batch)),
             Job::SetClusterId(id) => self.writes.push_back(Write::ClusterId(id)),
+            Job::KeepContradicted => self.writes.push_back(Write::KeepContradicted),
             Job::MarkRebuild => self.writes.push_back(Write::MarkRebuild),
             Job::ClearRecovering => self.writes.push_back(Write::ClearRecovering),
             Job::StartSyncing(done) => {
@@ -231,6 +233,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
         match write {
             Write::Batch(batch) => self.persist(batch),
             Write::ClusterId(id) => self.storage.set_cluster_id(*id),
+            Write::KeepContradicted => self.storage.keep_contradicted(),
             Write::MarkRebuild => self
                 .storage
                 .mark_recovering()
