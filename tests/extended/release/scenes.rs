@@ -1,4 +1,5 @@
-//! Stored states that each need their own node: open offers and reservations, recorded pops, evictions and a shard.
+//! Stored states that each need their own node: open offers and reservations, recorded pops, evictions, a proxy's
+//! writes and a shard.
 //!
 //! Each is a subdirectory of a release's [`stored`](super::stored) data, and is recorded in the same way.
 
@@ -10,13 +11,14 @@ use serde_json::json;
 use support::client::{Client, Reply};
 use support::cluster::{Builder, Cluster};
 use support::files::copy;
+use support::sidecar::Sidecar;
 use support::snapshots::small_log;
 use support::tools::raftline;
 use support::wait::{SOON, wait_for, wait_until};
 use support::workload::{put, write_all};
 
 use super::stored::{directory_of, install};
-use super::{Release, inspect, run, v0_1_3, v0_1_4, v0_1_5, v0_1_6};
+use super::{Release, inspect, run, v0_1_3, v0_1_4, v0_1_5, v0_1_6, v0_1_7};
 use crate::blocking::block;
 
 struct Scene {
@@ -166,6 +168,7 @@ fn reserved_elements_stay_in_their_keys_and_in_order() {
 fn ordered_offers_return_in_order() {
     assert_order_is_kept(&v0_1_5::RELEASE, ["offers-in-log", "offers-in-snapshot"]);
     assert_order_is_kept(&v0_1_6::RELEASE, ["offers-in-log", "offers-in-snapshot"]);
+    assert_order_is_kept(&v0_1_7::RELEASE, ["offers-in-log", "offers-in-snapshot"]);
 }
 
 fn assert_order_is_kept(release: &Release, [in_log, in_snapshot]: [&'static str; 2]) {
@@ -253,17 +256,19 @@ fn assert_pops_returned(cluster: &Cluster) {
 
 #[test]
 fn recorded_pops_return_once_with_their_order_scores_and_expiry() {
-    Scene {
+    let scene = Scene {
         name: "pops",
         builder: small_log(1),
         write: leave_pops,
         options: &[],
         check: assert_pops_returned,
+    };
+    for release in [&v0_1_6::RELEASE, &v0_1_7::RELEASE] {
+        scene.assert_opens_whole(release);
+        // The pops have removed both sets, so only their records can bring those back.
+        let backup = directory_of(release).join("pops/backup");
+        assert_eq!(inspect(&raftline(), &backup)["keys"], 4);
     }
-    .assert_opens_whole(&v0_1_6::RELEASE);
-    // The pops have removed both sets, so only their records can bring those back.
-    let backup = directory_of(&v0_1_6::RELEASE).join("pops/backup");
-    assert_eq!(inspect(&raftline(), &backup)["keys"], 4);
 }
 
 /// Writes more to the cache than the memory limit allows, and returns the number of its keys.
@@ -282,8 +287,14 @@ fn leave_evictions(cluster: &Cluster, settings: &str) -> Vec<Client> {
     put(&mut cluster.client(1), "MSET permanent kept size Integer(00)");
     overfill_cache(cluster, "snapshot");
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
-    let size = overfill_cache(cluster, "log");
-    put(&mut cluster.client(1), &format!("SET size {size:?}"));
+    overfill_cache(cluster, "log");
+    let mut cache = cluster.client(1);
+    put(&mut cache, "SELECT 1");
+    wait_for("a size whose write evicts nothing", SOON, || {
+        let size = cache.call("DBSIZE").unwrap();
+        put(&mut cluster.client(1), &format!("SET size {size:?}"));
+        (cache.call("DBSIZE").unwrap() == size).then_some(())
+    });
     Vec::new()
 }
 
@@ -322,6 +333,39 @@ fn a_stored_policy_keeps_its_evictions_and_continues_to_evict() {
     scene.assert_opens_whole(&v0_1_4::RELEASE);
     scene.assert_opens_whole(&v0_1_5::RELEASE);
     scene.assert_opens_whole(&v0_1_6::RELEASE);
+    scene.assert_opens_whole(&v0_1_7::RELEASE);
+}
+
+#[test]
+fn writes_through_a_proxy_and_configured_cache_databases_are_kept() {
+    let write = |cluster: &Cluster| {
+        let old = v0_1_7::RELEASE.binary().unwrap();
+        let proxy = Sidecar::start_from(&old, &cluster.addresses(), &[]).ready();
+        let mut client = proxy.client();
+        for _ in 0..2 {
+            put(&mut cluster.client(1), "RAFT SNAPSHOT");
+            for line in ["INCR count", "RPUSH jobs a b", "BLPOP jobs 0"] {
+                assert_eq!(client.call(line).unwrap().code(), None, "{line}");
+            }
+        }
+        // The configured value applies only when it changes, so this one must outlast a restart.
+        put(&mut client, "CONFIG SET cache-databases 2");
+        vec![client]
+    };
+    let check = |cluster: &Cluster| {
+        assert_eq!(cluster.call(1, "GET count"), Reply::text("2"));
+        assert_eq!(cluster.call(1, "LRANGE jobs 0 -1").into_texts(), ["a", "b"]);
+        put(&mut cluster.client(1), "SET after start");
+        assert_eq!(cluster.call(1, "CONFIG GET cache-databases").into_texts()[1], "2");
+    };
+    let scene = Scene {
+        name: "proxy",
+        builder: small_log(1).set("cluster", "cache_databases = [1]"),
+        write,
+        options: &[],
+        check,
+    };
+    scene.assert_opens_whole(&v0_1_7::RELEASE);
 }
 
 /// The key `b` is in slots 0-8191, and `a` is not.
@@ -370,6 +414,7 @@ fn a_shard_keeps_its_slots_and_repeats_no_lease() {
         &v0_1_4::RELEASE,
         &v0_1_5::RELEASE,
         &v0_1_6::RELEASE,
+        &v0_1_7::RELEASE,
     ] {
         scene.assert_opens_whole(release);
         let backup = directory_of(release).join("shard/backup");

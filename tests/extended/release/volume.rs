@@ -19,7 +19,7 @@ use support::wait::{SOON, wait_for};
 use support::workload::put;
 
 use super::stored::directory_of;
-use super::{Release, assert_reads_as, inspect, v0_1_4, v0_1_5, v0_1_6};
+use super::{Release, assert_reads_as, inspect, v0_1_4, v0_1_5, v0_1_6, v0_1_7};
 use crate::redis_node::{peers, volatile};
 
 fn serve(program: &Path, volume: &Path) -> (KillOnDrop, Client) {
@@ -80,7 +80,7 @@ fn record(release: &Release, into: &Path) {
 
 #[test]
 fn the_volume_has_the_writes_after_its_dump_and_its_eviction_settings() {
-    [v0_1_4::RELEASE, v0_1_5::RELEASE, v0_1_6::RELEASE]
+    [v0_1_4::RELEASE, v0_1_5::RELEASE, v0_1_6::RELEASE, v0_1_7::RELEASE]
         .iter()
         .for_each(assert_opens_whole);
 }
@@ -134,7 +134,7 @@ mod with_binary {
 
     #[test]
     fn a_cluster_that_grew_with_a_stored_secret_upgrades_one_node_at_a_time() {
-        match v0_1_6::RELEASE.binary() {
+        match v0_1_7::RELEASE.binary() {
             Some(old) => drop(peers::upgrade_from(&old)),
             None => skip("needs the released binaries; run .ci/release-checks upgrade"),
         }

@@ -26,8 +26,8 @@ fn shards_find_each_other_throughout_an_upgrade_from_0_1_5() {
 }
 
 #[test]
-fn shards_find_each_other_throughout_an_upgrade_from_0_1_6() {
-    upgrade_shards("0.1.6", &[[1, 0]]);
+fn shards_find_each_other_throughout_an_upgrade_from_0_1_7() {
+    upgrade_shards("0.1.7", &[[1, 0]]);
 }
 
 fn upgrade_shards(version: &str, orders: &[[usize; 2]]) {
