@@ -70,3 +70,83 @@ impl Raft {
         differs
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Entry, Envelope, HardState, Message, NodeId, Options, Payload, Recovered, Ticks};
+
+    fn id((index, term): (u64, u64)) -> EntryId {
+        let (index, term) = (Index(index), Term(term));
+        EntryId { term, index }
+    }
+
+    fn entry(at: (u64, u64)) -> Entry {
+        let (id, payload) = (id(at), Payload::Noop);
+        Entry { id, payload }
+    }
+
+    /// A restarted follower with a snapshot at `base` and then `count` entries, all of term 1.
+    fn follower(base: u64, count: u64, committed: u64) -> Raft {
+        let mut recovered = Recovered {
+            hard_state: HardState {
+                term: Term(1),
+                vote: None,
+            },
+            snapshot: id((base, 1)),
+            entries: Vec::from_iter((1..=count).map(|at| entry((base + at, 1)))),
+            ..Recovered::default()
+        };
+        recovered.membership.voters = [1, 2, 3].map(NodeId).into();
+        let mut raft = Raft::new(Options::new(NodeId(1), 1), recovered, Ticks(0));
+        raft.recall_committed(id((committed, 1)));
+        raft
+    }
+
+    /// The leader of term 2 sends its first entry, at `index`.
+    fn receive(raft: &mut Raft, index: u64, leader_commit: u64) {
+        let request = AppendEntries {
+            session: 1,
+            sequence: 1,
+            prev_log: id((index - 1, 1)),
+            entries: vec![entry((index, 2))],
+            leader_commit: Index(leader_commit),
+            read_round: 0,
+        };
+        raft.step(Envelope {
+            from: NodeId(2),
+            to: NodeId(1),
+            term: Term(2),
+            request_id: 1,
+            message: Message::AppendEntries(request),
+        });
+    }
+
+    #[test]
+    fn only_a_committed_entry_contradicts_and_none_replaces_a_committed_one() {
+        for (index, leader_commit, is_contradicted, last) in [
+            (13, 13, false, (13, 2)),
+            (12, 11, false, (14, 1)),
+            (12, 12, true, (14, 1)),
+            (5, 5, true, (14, 1)),
+        ] {
+            let mut raft = follower(10, 4, 12);
+            receive(&mut raft, index, leader_commit);
+            let found = (raft.is_contradicted(), raft.log().last());
+            assert_eq!(found, (is_contradicted, id(last)), "{index} {leader_commit}");
+        }
+    }
+
+    #[test]
+    fn a_leader_that_has_yet_to_skip_contradicts_nothing() {
+        for (base, count, is_contradicted) in [
+            (4 + SKIP_DISTANCE_MIN, 0, false),
+            (4 + SKIP_DISTANCE_MIN, 1, true),
+            (10, 0, true),
+        ] {
+            let mut raft = follower(base, count, base + count);
+            receive(&mut raft, 5, 5);
+            assert_eq!(raft.is_contradicted(), is_contradicted, "{base} {count}");
+        }
+    }
+}
