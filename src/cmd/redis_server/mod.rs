@@ -33,10 +33,17 @@ use self::settings::{client_addresses, ineffective, settings};
 pub(super) use self::volume::any_redis_file;
 use super::{Failure, serve, tell, warn};
 use crate::logging::Logging;
+use crate::script::REDIS_VERSION;
 
 pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     match given.first().and_then(|first| first.to_str()) {
-        Some("-v" | "--version") => return tell(concat!("raftline ", env!("CARGO_PKG_VERSION"))),
+        Some("-v" | "--version") => {
+            let build = concat!("raftline-", env!("CARGO_PKG_VERSION"));
+            return tell(format_args!(
+                "Redis server v={REDIS_VERSION} sha=00000000:0 malloc=mimalloc bits={} build={build}",
+                usize::BITS
+            ));
+        }
         Some("-h" | "--help") if given.len() == 1 => {
             return tell(format_args!(
                 "Runs one raftline node with Redis's configuration.\nUsage: {name} [FILE] [--DIRECTIVE VALUE...]... \

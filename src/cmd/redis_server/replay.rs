@@ -106,10 +106,9 @@ impl Replay {
                 _ if expiry.is_some_and(|at_ms| at_ms < from_ms) => Ok(()),
                 FileEvent::Item(Item::Producers) => self.omit("the producers of XADD … IDMP"),
                 FileEvent::Item(item) => self.loader.add(item).map_err(|error| unfit(&key, &error.text)),
-                FileEvent::End(has_module_data) => {
-                    if has_module_data {
-                        self.omit("the data that modules have attached to keys")?;
-                    }
+                FileEvent::End(attached) => {
+                    self.omitted
+                        .extend(attached.iter().map(|what| format!("{what}, for some keys")));
                     self.loader
                         .insert(&key, expiry)
                         .map_err(|error| unfit(&key, &error.text))

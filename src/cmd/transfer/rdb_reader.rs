@@ -131,12 +131,10 @@ impl Assembler<'_> {
                 (self.is_in_key, self.stream) = (true, stream::Checker::default());
             }
             FileEvent::Item(item) => self.add(item)?,
-            FileEvent::End(has_module_data) => {
-                if has_module_data {
-                    self.tally.flag(
-                        &self.chunker.record.key,
-                        "the data that a module attached is not imported",
-                    );
+            FileEvent::End(attached) => {
+                for what in attached {
+                    self.tally
+                        .flag(&self.chunker.record.key, &format!("{what} is not imported"));
                 }
                 self.is_in_key = false;
                 let last = self.chunker.record.take_chunk();

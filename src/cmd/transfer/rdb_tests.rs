@@ -88,13 +88,58 @@ fn every_truncation_and_changed_byte_is_an_error() {
             assert!(read(changed).is_err(), "{at} {flip}");
         }
     }
-    assert!(
-        read("REDIS0079")
-            .unwrap_err()
-            .contains("RDB version 79 is not supported")
-    );
     let unknown = read(file_of(b"\x40\x01k")).unwrap_err();
     assert!(unknown.contains("key 'k': RDB type 64"), "{unknown}");
+}
+
+#[test]
+fn a_newer_file_is_judged_by_its_content_and_its_header_selects_the_meanings() {
+    let file = |header: &str, content: &[u8]| [header.as_bytes(), content, b"\xff\0\0\0\0\0\0\0\0"].concat();
+    let string = [record("k", ValueType::String, &["v"])];
+    let valkey_hash = b"\x16\x01h\x01\x01f\x01v\xff\xff\xff\xff\xff\xff\xff\xff";
+    for header in ["REDIS0016", "REDIS0017", "REDIS0080", "VALKEY081", "VALKEY099"] {
+        assert_eq!(read(file(header, b"\0\x01k\x01v")).unwrap().0, string);
+        assert!(
+            read(file(header, b"\x24\x01k"))
+                .unwrap_err()
+                .contains("RDB type 36")
+        );
+        assert_eq!(
+            read(file(header, valkey_hash)).is_ok(),
+            header.starts_with("VALKEY")
+        );
+    }
+    let set = |expiry: &[u8]| {
+        [
+            b"\x22\x01s\0\0\0\0\0\0\0\0\x0c\x0c\0\0\0\x02\0\x81a\x02",
+            expiry,
+            b"\x01\xff",
+        ]
+        .concat()
+    };
+    let without_expiry = read(file("REDIS0017", &set(b"\0"))).unwrap().0;
+    assert_eq!(without_expiry, [record("s", ValueType::Set, &["a"])]);
+    for (header, content, reason) in [
+        ("REDIS0017", &b"\x21\x01b\x08\x03any"[..], "'bitmap'"),
+        ("REDIS0017", &set(b"\x07"), "TTLs of members"),
+        (
+            "REDIS0017",
+            b"\x23\x01searliest\x02\x01\x01a\0\x01b",
+            "TTLs of members",
+        ),
+        ("REDIS0017", b"\xf1", "protection from eviction"),
+        ("VALKEY081", b"\x17\x01p\x01\x02/a\x01\x01f\x01v", "'path hash'"),
+    ] {
+        let (mut tally, mut records) = (Tally::default(), Vec::new());
+        let bytes = file(header, &[content, b"\0\x01k\x01v"].concat());
+        rdb_reader::read(bytes.as_slice(), &mut tally, |record| {
+            records.push(record);
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(records, string);
+        assert!(format!("{tally:?}").contains(reason), "{tally:?}");
+    }
 }
 
 /// The hash goes through a temporary file, and has its first expiry in its last chunk.

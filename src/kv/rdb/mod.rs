@@ -67,6 +67,7 @@ pub(crate) mod encoding {
     pub(crate) const STREAM_3: u8 = 21;
     /// In Redis, this is a format of the release candidates of 7.4.
     pub(crate) const VALKEY_HASH_EXPIRIES: u8 = 22;
+    pub(crate) const VALKEY_PATH_HASH: u8 = 23;
     pub(crate) const HASH_EXPIRIES: u8 = 24;
     pub(crate) const HASH_LISTPACK_EXPIRIES: u8 = 25;
     pub(crate) const STREAM_4: u8 = 26;
@@ -74,10 +75,14 @@ pub(crate) mod encoding {
     pub(crate) const ARRAY: u8 = 28;
     pub(crate) const HASH_TEMPLATE_LISTPACK: u8 = 30;
     pub(crate) const HASH_TEMPLATE: u8 = 32;
+    pub(crate) const BITMAP: u8 = 33;
+    pub(crate) const SET_LISTPACK_EXPIRIES: u8 = 34;
+    pub(crate) const SET_EXPIRIES: u8 = 35;
 }
 
 /// The bytes that start the parts of a file other than keys.
 pub(crate) mod opcode {
+    pub(crate) const NO_EVICTION: u8 = 241;
     pub(crate) const HASH_TEMPLATE: u8 = 242;
     /// In Valkey, this is the state of a slot migration.
     pub(crate) const KEY_MODULE_DATA: u8 = 243;

@@ -3,6 +3,8 @@
 //! ```text
 //! file    "REDIS" and 4 digits, or "VALKEY" and 3 │ (opcode │ its data, or type u8 │ key │ value)… │ 0xff │ CRC-64
 //! ```
+//!
+//! Any version is accepted, because a new one adds type bytes and opcodes, and an unknown one of those is an error.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,7 +12,7 @@ use std::collections::BTreeMap;
 use super::packed::{Container, Packed};
 use super::primitives::{Feed, Reader};
 use super::read::{self, counted};
-use super::trailer::{CRC, VALKEY_VERSION, is_known};
+use super::trailer::{CRC, VALKEY_VERSION};
 use super::{Item, Sink, bad, encoding, ensure, opcode};
 use crate::base::limits::{KEY_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::kv::{Budget, Code, Error};
@@ -19,6 +21,7 @@ use crate::kv::{Budget, Code, Error};
 const CHECKSUM_VERSION: u16 = 5;
 
 const TOO_LONG: &str = "key or value outside the size limits";
+const EXPIRING_MEMBERS: &str = "unsupported type 'set with TTLs of members'";
 
 #[derive(Debug)]
 pub(crate) enum FileEvent<'a> {
@@ -33,8 +36,8 @@ pub(crate) enum FileEvent<'a> {
     /// A key and its expiry. It is followed by items and `End`, or else by `Skipped`.
     Key(&'a [u8], Option<i64>),
     Item(Item<'a>),
-    /// With whether a module had attached data to the key, which was skipped.
-    End(bool),
+    /// With what was attached to the key, and was skipped.
+    End(&'a [&'static str]),
     /// The reason why a value was skipped.
     Skipped(&'a str),
 }
@@ -50,7 +53,7 @@ pub(crate) fn read_file(feed: Feed<'_>, events: Events<'_>) -> Result<(), Error>
     let mut file = File {
         version,
         expiry: None,
-        has_module_data: false,
+        attached: Vec::new(),
         templates: BTreeMap::new(),
     };
     loop {
@@ -68,19 +71,25 @@ pub(crate) fn read_file(feed: Feed<'_>, events: Events<'_>) -> Result<(), Error>
     ensure(is_right, "the checksum is wrong")
 }
 
-/// Returns the version of the RDB file that starts with these bytes, if one does.
+/// Returns the version of the RDB file that starts with these bytes, if one does. It is in the range of the server
+/// that the header names.
 pub(crate) fn file_version(head: &[u8]) -> Option<u16> {
     let header = head.get(..9)?;
-    let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"))?;
-    str::from_utf8(digits).ok()?.parse().ok()
+    let number = |name: &[u8]| {
+        str::from_utf8(header.strip_prefix(name)?)
+            .ok()?
+            .parse::<u16>()
+            .ok()
+    };
+    let of_redis = number(b"REDIS").map(|version| version.min(VALKEY_VERSION - 1));
+    of_redis.or_else(|| number(b"VALKEY").map(|version| version.max(VALKEY_VERSION)))
 }
 
 fn version(header: [u8; 9]) -> Result<u16, Error> {
-    let version = file_version(&header).ok_or_else(|| Error::new(Code::Err, "this is not an RDB file"))?;
-    match is_known(version) {
-        true => Ok(version),
-        false => Err(unsupported(&format!("RDB version {version}"))),
-    }
+    file_version(&header).ok_or_else(|| match header.starts_with(b"VCS") {
+        true => unsupported("a file that Valkey has compressed as a whole"),
+        false => Error::new(Code::Err, "this is not an RDB file"),
+    })
 }
 
 fn unsupported(what: &str) -> Error {
@@ -92,7 +101,7 @@ struct File {
     version: u16,
     /// This and the next describe the key that follows.
     expiry: Option<i64>,
-    has_module_data: bool,
+    attached: Vec<&'static str>,
     /// The lists of field names that hashes share from Redis 8.10, by ID.
     templates: BTreeMap<u64, Vec<Vec<u8>>>,
 }
@@ -119,12 +128,13 @@ impl File {
                 return Err(unsupported("a file that was saved during a slot migration"));
             }
             opcode::KEY_MODULE_DATA => {
-                self.has_module_data = true;
+                self.attach("the data that a module attached");
                 counted(reader, |reader| {
                     reader.input.array::<4>()?;
                     skip_module_fields(reader)
                 })?;
             }
+            opcode::NO_EVICTION if !self.is_valkey() => self.attach("the protection from eviction"),
             opcode::HASH_TEMPLATE if !self.is_valkey() => {
                 let (id, mut names) = (reader.length()?, Vec::new());
                 counted(reader, |r| r.string().map(|name| names.push(name.into_owned())))?;
@@ -135,10 +145,16 @@ impl File {
         Ok(())
     }
 
+    fn attach(&mut self, what: &'static str) {
+        if !self.attached.contains(&what) {
+            self.attached.push(what);
+        }
+    }
+
     fn key(&mut self, type_byte: u8, reader: &mut Reader, events: Events<'_>) -> Result<(), Error> {
         let key = reader.string()?;
         events(FileEvent::Key(&key, self.expiry.take()))?;
-        let has_module_data = std::mem::take(&mut self.has_module_data);
+        let attached = std::mem::take(&mut self.attached);
         let is_wanted = key.len() <= KEY_MAX_BYTES;
         let skipped = self.value(type_byte, reader, &mut |item, _| match is_wanted {
             true => events(FileEvent::Item(item)),
@@ -146,7 +162,7 @@ impl File {
         })?;
         match skipped.or((!is_wanted).then_some(TOO_LONG.into())) {
             Some(reason) => events(FileEvent::Skipped(&reason)),
-            None => events(FileEvent::End(has_module_data)),
+            None => events(FileEvent::End(&attached)),
         }
     }
 
@@ -168,6 +184,21 @@ impl File {
             }
             encoding::ARRAY if !self.is_valkey() => {
                 return skip_array(reader).map(|()| Some("unsupported type 'array'".into()));
+            }
+            encoding::BITMAP if !self.is_valkey() => {
+                skip_lengths(reader, 1).and_then(|()| skip_string(reader))?;
+                return Ok(Some("unsupported type 'bitmap'".into()));
+            }
+            encoding::SET_EXPIRIES if !self.is_valkey() => {
+                reader.input.array::<8>()?;
+                counted(reader, |r| skip_lengths(r, 1).and_then(|()| skip_string(r)))?;
+                return Ok(Some(EXPIRING_MEMBERS.into()));
+            }
+            encoding::SET_LISTPACK_EXPIRIES if !self.is_valkey() => {
+                return packed_set_with_expiries(reader, sink);
+            }
+            encoding::VALKEY_PATH_HASH if self.is_valkey() => {
+                return skip_path_hash(reader).map(|()| Some("unsupported type 'path hash'".into()));
             }
             encoding::HASH_TEMPLATE if !self.is_valkey() => {
                 for name in self.template(reader.length()?)? {
@@ -198,6 +229,35 @@ fn skip_lengths(reader: &mut Reader, count: usize) -> Result<(), Error> {
     (0..count).try_for_each(|_| reader.length().map(drop))
 }
 
+fn skip_string(reader: &mut Reader) -> Result<(), Error> {
+    reader.string_up_to(0).map(drop)
+}
+
+/// The earliest expiry precedes the listpack, in which each member is followed by its expiry or 0. A set keeps this
+/// encoding after its last expiry is gone, and is then read. Otherwise, returns the reason for skipping it.
+fn packed_set_with_expiries(reader: &mut Reader, sink: Sink<'_>) -> Result<Option<Cow<'static, str>>, Error> {
+    reader.input.array::<8>()?;
+    let bytes = reader.string()?;
+    let mut elements = Packed::new(Container::Listpack, &bytes)?;
+    let mut members = Vec::new();
+    while elements.has_next()? {
+        members.push(elements.text()?);
+        if elements.integer()? != 0 {
+            return Ok(Some(EXPIRING_MEMBERS.into()));
+        }
+    }
+    let add = |member| sink(Item::SetMember(member), reader.budget);
+    members.into_iter().try_for_each(add).map(|()| None)
+}
+
+/// Each path is followed by its fields and their values.
+fn skip_path_hash(reader: &mut Reader) -> Result<(), Error> {
+    counted(reader, |reader| {
+        skip_string(reader)?;
+        counted(reader, |r| skip_string(r).and_then(|()| skip_string(r)))
+    })
+}
+
 /// Returns the name of the module's type, which its ID holds in nine groups of six bits.
 fn skip_module_value(reader: &mut Reader) -> Result<String, Error> {
     let id = reader.length()?;
@@ -219,7 +279,7 @@ fn skip_module_fields(reader: &mut Reader) -> Result<(), Error> {
             1 | 2 => skip_lengths(reader, 1)?,
             3 => reader.input.array::<4>().map(drop)?,
             4 => reader.input.array::<8>().map(drop)?,
-            5 => reader.string_up_to(0).map(drop)?,
+            5 => skip_string(reader)?,
             _ => return Err(bad("invalid value of a module")),
         }
     }
@@ -230,7 +290,7 @@ fn skip_array(reader: &mut Reader) -> Result<(), Error> {
     let (count, has_cursor) = (reader.length()?, reader.length()? != 0);
     skip_lengths(reader, has_cursor.into())?;
     (0..count).try_for_each(|_| match (reader.length()?, reader.length()?) {
-        (_, 0 | 3) => reader.string_up_to(0).map(drop),
+        (_, 0 | 3) => skip_string(reader),
         (_, 1 | 2) => reader.input.array::<8>().map(drop),
         _ => Err(bad("invalid element of an array")),
     })

@@ -64,7 +64,8 @@ fn read_payload(
 ) -> Result<(), Error> {
     budget.spend(payload.len() * BYTE_WORK)?;
     let wrong = || Error::new(Code::Err, "DUMP payload version or checksum are wrong");
-    let (body, version) = trailer::open(payload).ok_or_else(wrong)?;
+    let opened = trailer::open(payload).filter(|(_, version)| trailer::logged(*version) == *version);
+    let (body, version) = opened.ok_or_else(wrong)?;
     let (reader, mut has_items) = (&mut Reader::new(body, budget), false);
     let type_byte = reader.byte()?;
     read::value(reader, type_byte, version, &mut |item, budget| {

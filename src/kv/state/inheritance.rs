@@ -25,7 +25,8 @@ impl Store {
         empty.inherit(self)
     }
 
-    /// Takes the users of a state that this one replaces, and the settings that Redis's directives cannot restore.
+    /// Takes the users of a state that this one replaces, and its settings other than `maxmemory` and a
+    /// policy without cache databases, which could evict the loaded keys.
     /// A loaded state has at least feature level 5, so anything newer needs a check.
     pub(crate) fn inherit(mut self, old: &Store) -> Store {
         self.users = Arc::clone(&old.users);
@@ -37,6 +38,7 @@ impl Store {
         }
         let (new, old) = (&mut self.settings, &old.settings);
         new.added_databases = new.added_databases.max(old.added_databases);
+        (new.events, new.stream_node_entries) = (old.events, old.stream_node_entries);
         if old.cache.is_some() {
             (new.cache, new.eviction.policy) = (old.cache, old.eviction.policy);
         }

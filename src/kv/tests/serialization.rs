@@ -253,11 +253,29 @@ fn a_malformed_payload_names_its_fault_and_changes_nothing() {
         );
     }
     let valid = seal(unhex("00 0161"), 9);
-    for payload in [Bytes::new(), valid.slice(2..), seal(unhex("00 0161"), 16)] {
+    for payload in [Bytes::new(), valid.slice(2..), seal(unhex("00 0161"), 1000)] {
         let reply = restore(&mut store, "k", &payload);
         assert!(matches!(&reply, Reply::Error(error) if error.text.contains("version or checksum")));
     }
     assert_eq!(run(&mut store, "GET k"), Reply::Value("old".into()));
+}
+
+#[test]
+fn a_payload_of_a_newer_server_is_logged_with_a_version_that_every_member_decodes() {
+    let mut store = Store::at_latest_level();
+    for (version, logged) in [(16, 15), (17, 15), (79, 15), (82, 81)] {
+        let payload = seal(unhex("00 0161"), version);
+        let budget = &mut crate::kv::Budget::unlimited();
+        let lowered = crate::kv::rdb::trailer::for_log(&payload, budget).unwrap();
+        assert_eq!(lowered, seal(unhex("00 0161"), logged));
+        // An entry that an earlier release has logged with this version still fails.
+        assert!(crate::kv::rdb::measure(&payload, budget).is_err());
+        let key = format!("k{version}");
+        assert_eq!(restore(&mut store, &key, &payload), Reply::Ok);
+        assert_eq!(run(&mut store, &format!("GET {key}")), Reply::Value("a".into()));
+    }
+    let unknown = restore(&mut store, "k", &seal(unhex("21 00"), 17));
+    assert!(matches!(unknown, Reply::Error(error) if error.text.contains("type 33")));
 }
 
 #[test]

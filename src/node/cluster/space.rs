@@ -225,8 +225,12 @@ impl Space {
                 true => "this node has stopped appending and is falling behind; add disk space",
                 false => "add disk space, or delete keys until a snapshot of the rest fits in the free space",
             };
+            let other = match self.free_bytes {
+                0 => "; if the disk has free space, it has no free inodes (see df -i), or a quota is reached",
+                _ => "",
+            };
             problems.push(format!(
-                "{} bytes are free on the disk, less than storage.min_free_space ({}): {remedy}",
+                "{} bytes are free on the disk, less than storage.min_free_space ({}): {remedy}{other}",
                 self.free_bytes, cx.options.min_free_space_bytes
             ));
         }

@@ -105,7 +105,11 @@ impl Fs for RealFs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::File::open(dir)?.sync_all()
+        match fs::File::open(dir)?.sync_all() {
+            // This file system cannot sync a directory, as with some that a virtual machine shares with its host.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+            synced => synced,
+        }
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {

@@ -79,8 +79,9 @@ enum_field!(Payload, "unknown kind of payload";
 
 impl Payload {
     fn measure(payload: &Bytes, budget: &mut Budget) -> Payload {
-        match rdb::measure(payload, budget) {
-            Ok(size) => Payload::Measured((size.try_into().unwrap_or(u32::MAX), payload.clone())),
+        let logged = rdb::trailer::for_log(payload, budget);
+        match logged.and_then(|logged| Ok((rdb::measure(&logged, budget)?, logged))) {
+            Ok((size, logged)) => Payload::Measured((size.try_into().unwrap_or(u32::MAX), logged)),
             Err(_) if budget.is_exceeded() => Payload::Unmeasured(payload.clone()),
             Err(error) => Payload::Invalid(error.text.into_owned().into()),
         }
