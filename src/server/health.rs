@@ -110,12 +110,8 @@ impl Health {
                 }));
             }
         }
-        problems.extend(
-            [service.saves.problem(), service.replicas.problem()]
-                .into_iter()
-                .flatten()
-                .map(String::from),
-        );
+        problems.extend(service.saves.problems());
+        problems.extend(service.replicas.problem().map(String::from));
         if service.counters().connections() >= service.max_connections() as u64 {
             problems.push(format!(
                 "all {} client connections are in use, so new clients are rejected: check CLIENT LIST, or raise \

@@ -14,7 +14,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::datadir::{self, LOCK_NAME, LOG_DIR_NAME, VOLATILE_NAME, create_dir, identity};
+use super::datadir::{self, BLANK_NAME, LOCK_NAME, LOG_DIR_NAME, VOLATILE_NAME, create_dir, identity};
 use super::error::{DiskError, OpenError, PersistError};
 use super::fs::{File, Fs};
 use super::{Committed, Storage, snapshot};
@@ -119,6 +119,9 @@ impl<F: Fs> Storage<F> {
         let log_dir = dir.join(LOG_DIR_NAME);
         create_dir(&fs, &log_dir)?;
         create_dir(&fs, &self.snapshots.dir)?;
+        if self.is_blank {
+            create_if_missing(&fs, &log_dir.join(BLANK_NAME))?;
+        }
         if self.is_volatile {
             create_if_missing(&fs, &log_dir.join(VOLATILE_NAME))?;
         }

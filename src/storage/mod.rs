@@ -15,6 +15,7 @@
 //! The submodules, lowest first, are `fs`, `datadir`, `wal` and `snapshot`, `recovery`, `history`, and `lost`.
 //! `docs/internals/disk-format.md` specifies the formats.
 
+pub(crate) mod blank;
 pub mod fs;
 pub(crate) mod volatile;
 
@@ -130,6 +131,8 @@ pub struct Storage<F: Fs = RealFs> {
     reserve_bytes: u64,
     /// Whether the directory has the mark of [`volatile`].
     is_volatile: bool,
+    /// Whether it has that of [`blank`].
+    is_blank: bool,
     /// The disk error after which all writes are rejected.
     poisoned: Option<String>,
     /// The file of the lock, in a running node. It shows whether the directory is still this one.

@@ -7,7 +7,9 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::datadir::{LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, VOLATILE_NAME, create_dir, sync, sync_dir};
+use super::datadir::{
+    BLANK_NAME, LOG_DIR_NAME, SNAPSHOTS_DIR_NAME, VOLATILE_NAME, create_dir, sync, sync_dir,
+};
 use super::fs::{File, Fs, RealFs};
 use super::{DiskError, Identity, OpenError, PersistError, Storage, has_node_data, open_frozen};
 
@@ -24,7 +26,12 @@ pub(crate) fn mark_if_new(dir: &Path) -> Result<(), DiskError> {
     if is_marked(dir) || has_node_data(dir) {
         return Ok(());
     }
-    let (path, log_dir) = (path(dir), dir.join(LOG_DIR_NAME));
+    create_mark(dir, VOLATILE_NAME)
+}
+
+pub(super) fn create_mark(dir: &Path, name: &str) -> Result<(), DiskError> {
+    let log_dir = dir.join(LOG_DIR_NAME);
+    let path = log_dir.join(name);
     create_dir(&RealFs, &log_dir)?;
     let mut file = RealFs.create(&path).map_err(DiskError::with("create", &path))?;
     sync(&mut file, &path, true)?;
@@ -86,16 +93,24 @@ impl<F: Fs> Storage<F> {
         }
     }
 
-    /// Removes the mark if writes are synced from now on. Every file must be synced. Recovery has verified them, and no
+    /// Removes the marks if writes are synced from now on. Every file must be synced. Recovery has verified them, and no
     /// other node has relied on them, so the directory is as reliable as any.
     pub(super) fn end_volatility(&mut self) -> Result<(), PersistError> {
         if !self.is_volatile || !self.options.fsync {
             return Ok(());
         }
-        let path = path(&self.options.dir);
-        self.fs.remove(&path).map_err(DiskError::with("remove", &path))?;
-        sync_dir(&self.fs, &self.options.dir.join(LOG_DIR_NAME), true)?;
-        self.is_volatile = false;
+        let log_dir = self.options.dir.join(LOG_DIR_NAME);
+        for name in self
+            .is_blank
+            .then_some(BLANK_NAME)
+            .into_iter()
+            .chain([VOLATILE_NAME])
+        {
+            let path = log_dir.join(name);
+            self.fs.remove(&path).map_err(DiskError::with("remove", &path))?;
+            sync_dir(&self.fs, &log_dir, true)?;
+        }
+        (self.is_volatile, self.is_blank) = (false, false);
         self.replace_identity(Identity {
             fsync_was_off: false,
             ..self.identity.clone()

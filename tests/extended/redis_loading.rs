@@ -431,8 +431,9 @@ fn data_beyond_a_limit_is_reported_before_the_node_serves() {
 #[test]
 fn a_cache_that_fitted_in_redis_starts_with_all_its_keys() {
     let volume = Volume::with(&[("dump.rdb", &rdb(63_000, "1"))]);
-    // Without persistence, each start applies the directives again.
-    let serve = |flags| volume.serve(&format!("--save --maxmemory-policy allkeys-lru {flags}"));
+    // With a history but no syncs, each start applies the directives to the stored data again.
+    let common = "RAFTLINE_STORAGE__HISTORY=1h --save --maxmemory-policy allkeys-lru";
+    let serve = |flags| volume.serve(&format!("{common} {flags}"));
     for flags in [
         "--maxmemory 1mb",
         "--maxmemory 1mb",

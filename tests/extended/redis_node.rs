@@ -1,5 +1,6 @@
 //! What the name `redis-server` changes in a node: its syncs, the sizes of its files, and its peer port.
 
+mod blank;
 pub mod peers;
 mod space;
 pub mod volatile;

@@ -1,6 +1,7 @@
 //! Under the name `redis-server`, saves and clean stops leave files on which real servers start.
 
 mod formats;
+mod instances;
 mod reloads;
 mod restores;
 mod settings;

@@ -401,6 +401,7 @@ pub(crate) fn starts_syncing(service: &Service, (name, text): &(String, String))
         (name.as_str(), text.to_ascii_lowercase().as_str()),
         ("appendonly", "yes") | ("appendfsync", "always") | ("storage.fsync", "true")
     ) && service.saves.is_volatile()
+        || name == "save" && !text.trim().is_empty() && service.node.sync_switch().is_blank()
 }
 
 /// Whether a setting that cannot change already has this value.

@@ -66,6 +66,8 @@ struct State {
     written_at_s: Option<u64>,
     /// Why Redis's files need the operator's attention.
     problem: Option<&'static str>,
+    /// Names the replaced data directories that have unsaved writes.
+    unsaved_problem: Option<String>,
     /// The last value that CONFIG SET has given `auto-aof-rewrite-percentage`.
     rewrite_percentage: Option<u32>,
 }
@@ -222,8 +224,19 @@ impl Saves {
         }
     }
 
-    pub(crate) fn problem(&self) -> Option<&'static str> {
-        lock(&self.state).problem
+    pub(crate) fn set_unsaved_problem(&self, problem: Option<String>) {
+        lock(&self.state).unsaved_problem = problem;
+    }
+
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let state = lock(&self.state);
+        Vec::from_iter(
+            state
+                .problem
+                .map(String::from)
+                .into_iter()
+                .chain(state.unsaved_problem.clone()),
+        )
     }
 
     /// Changes count from this version on, unless there has been a save.

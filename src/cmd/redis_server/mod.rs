@@ -68,6 +68,7 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     }
     peers::protect(&flags, &mut settings);
     settings.check_exposure().map_err(Failure::usage)?;
+    volatile::found_again(&mut settings);
     if flags.persistence.is_off() {
         notes.push(volatile::configure(&mut settings));
     }

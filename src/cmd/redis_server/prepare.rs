@@ -22,14 +22,15 @@ use crate::kv::Store;
 use crate::node::write_snapshot;
 use crate::raft::Index;
 use crate::server::redis_files::{
-    Current, Found, RESTORE_REMEDY, append_only_files, compare, inheritance, is_configured_single,
-    record_load,
+    Current, Found, RESTORE_REMEDY, Reload, append_only_files, compare, ensure_same_instance, inheritance,
+    is_configured_single, record_instance, record_load, replaced_directories, set_nosave, set_unsaved,
 };
 use crate::server::{Prepared, Startup};
 use crate::storage::fs::{RealFs, durable_rename};
 use crate::storage::volatile::mark_if_new;
 use crate::storage::{
-    has_data_to_offer, has_node_data, is_in_use, lock_unused, mend_copy, remove_spares, seed, seed_header,
+    blank, has_data_to_offer, has_node_data, is_in_use, lock_unused, mend_copy, remove_spares, seed,
+    seed_header,
 };
 
 /// What the server does once its ports are bound.
@@ -67,6 +68,8 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
         let _lock = lock(&flags.persistence.dir)?;
         resume_install(data_dir)?;
     }
+    volatile::discard_if_blank(&flags.persistence.dir, data_dir)?;
+    ensure_same_instance(&flags.persistence, data_dir)?;
     let pending = restore::pending(settings);
     if pending.exists() {
         let context = || {
@@ -98,15 +101,15 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
     let found = Found::read(persistence);
     warn_of_single_file(persistence);
     let is_new = !is_used(data_dir);
-    let (source, inherited) = match is_new {
+    let replacement = match is_new {
         false => changed_source(&found, persistence, settings)?,
-        true => (first_source(persistence, settings)?, Store::new()),
+        true => first_source(persistence, settings)?.map(|source| (source, Reload::default())),
     };
-    let Some(source) = source else {
-        return Ok(None);
+    let Some((source, reload)) = replacement else {
+        return keep_or_create(settings).map(|()| None);
     };
-    let store = stage(&source, &found, &inherited, is_new, flags, settings)?;
-    install(&store, data_dir)?;
+    let store = stage(&source, &found, &reload.inherited, is_new, flags, settings)?;
+    install(&store, data_dir, reload.has_unsaved_writes)?;
     if found.ignores_dump() && (is_new || store.is_empty()) {
         warn(format_args!(
             "as in Redis, {} is not read beside append-only files, from which it differs. If it is a backup to \
@@ -115,6 +118,19 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
         ));
     }
     Ok(Some(store))
+}
+
+/// Prepares the data directory of a start that loads nothing.
+fn keep_or_create(settings: &Settings) -> Result<()> {
+    let data_dir = &settings.config.node.data_dir;
+    if !volatile::stores_nothing(settings) {
+        return set_nosave(data_dir, false);
+    }
+    // A directory without its mark would count as one that has data.
+    let staging = staging(data_dir);
+    remove(&staging)?;
+    blank::mark(&staging)?;
+    rename(&staging, data_dir)
 }
 
 /// Replaces all that the volume holds with the dump of `--restore`. Until the last step, the next start repeats this.
@@ -156,7 +172,7 @@ fn load_pending(dump: &Path, flags: &Flags, settings: &Settings) -> Result<Store
     if persistence.dir != *data_dir {
         restore::move_files(persistence, &unused_name(data_dir, "replaced-files")?)?;
     }
-    install(&store, data_dir)?;
+    install(&store, data_dir, false)?;
     rename(dump, &persistence.dir.join(&persistence.dbfilename))?;
     Ok(store)
 }
@@ -244,12 +260,12 @@ fn unlisted(file: &Path) -> String {
     )
 }
 
-/// What must replace the data directory, and what the new state inherits from it.
+/// What must replace the data directory, if anything.
 fn changed_source(
     found: &Found,
     persistence: &Persistence,
     settings: &Settings,
-) -> Result<(Option<Source>, Store)> {
+) -> Result<Option<(Source, Reload)>> {
     let data_dir = &settings.config.node.data_dir;
     // A save would overwrite Redis's commands. One that was interrupted leaves no commands, only a base.
     if persistence.appendonly
@@ -260,9 +276,21 @@ fn changed_source(
         bail!(unlisted(&file));
     }
     let obstacle = match compare(found, persistence, data_dir, is_single(settings))? {
-        Current::Ours => return Ok((None, Store::new())),
-        Current::Redis(inherited) => return Ok((Source::find(persistence)?, *inherited)),
-        Current::Neither(obstacle) => obstacle,
+        Current::Ours => return Ok(None),
+        Current::Redis(reload) => return Ok(Some((Source::find(persistence)?.unwrap_or_default(), *reload))),
+        Current::Neither {
+            obstacle,
+            nosave: None,
+        } => obstacle,
+        Current::Neither {
+            obstacle,
+            nosave: Some(mark),
+        } => bail!(
+            "SHUTDOWN NOSAVE has chosen Redis's files over raftline's data, but {obstacle}. To keep raftline's data, \
+             delete {}. To load a dump, run `redis-server --restore FILE`, and start without the RAFTLINE_CLUSTER__ \
+             variables",
+            mark.display()
+        ),
     };
     let names = [
         &persistence.dbfilename,
@@ -314,23 +342,33 @@ fn stage(
     let staging = staging(data_dir);
     remove(&staging)?;
     let header = seed_header(Index(store.applied()));
-    let _ = write_snapshot(&seed(&staging)?, &header, &store.view(), || true)?;
+    if volatile::stores_nothing(settings) {
+        // The node gets the state from its caller, and reads only the header.
+        let _ = seed(&staging)?.begin(&header)?.commit()?;
+        blank::mark(&staging)?;
+    } else {
+        let _ = write_snapshot(&seed(&staging)?, &header, &store.view(), || true)?;
+    }
+    record_instance(&flags.persistence, &staging)?;
     record_load(found, &store, &staging, is_used(data_dir).then_some(data_dir))?;
     applied::record_load(flags, &staging, &store, raised_bytes)?;
     Ok(store)
 }
 
 /// Makes the staging directory the data directory.
-fn install(store: &Store, data_dir: &Path) -> Result<()> {
+fn install(store: &Store, data_dir: &Path, has_unsaved_writes: bool) -> Result<()> {
     rename(&staging(data_dir), &staged(data_dir))?;
     if volume::list(data_dir).next().is_some() {
         let old = unused_name(data_dir, "replaced")?;
         ensure_stopped(data_dir)?;
         // This only saves space, and a restore also replaces a directory that has lost its log.
         let _ = remove_spares(&RealFs, data_dir);
+        set_unsaved(data_dir, has_unsaved_writes)?;
         rename(data_dir, &old)?;
+        // The operator may move it back.
+        set_nosave(&old, false)?;
         warn(format_args!(
-            "Redis's files have changed, and replace raftline's data, which is now in {}",
+            "Redis's files replace raftline's data, which is now in {}",
             old.display()
         ));
     }
@@ -360,7 +398,7 @@ fn unused_name(data_dir: &Path, kind: &str) -> Result<PathBuf> {
 /// Only the user may delete a replaced directory: after a restore of the wrong backup, it is the only copy of the data.
 fn report_replaced(data_dir: &Path) -> Option<()> {
     let prefix = data_dir.with_extension("replaced-").display().to_string();
-    let paths = volume::list(data_dir.parent()?).filter(|path| path.to_string_lossy().starts_with(&prefix));
+    let paths = replaced_directories(data_dir).into_iter();
     let size = HumanBytes(
         paths
             .map(|path| space::size_bytes(&path))

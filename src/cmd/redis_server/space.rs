@@ -23,6 +23,7 @@ const CACHE_LOG_MIN_BYTES: u64 = 32 * MIB;
 
 /// Returns a warning if the volume is too small for `maxmemory` of data.
 pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
+    let stores_data = !super::volatile::stores_nothing(settings);
     let (config, extensions) = (&mut settings.config, &mut settings.extensions);
     let data_dir = &config.node.data_dir;
     // The node reports a directory that it cannot use.
@@ -63,7 +64,7 @@ pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
     extensions.log_share_bytes = Some(volume / 4);
     extensions.skips_feed_history = for_log <= SMALL_VOLUME_BYTES;
     // Two snapshots, and the log between them.
-    (flags.max_memory_bytes > volume / 3).then(|| {
+    (stores_data && flags.max_memory_bytes > volume / 3).then(|| {
         format!(
             "{} has space for {} MiB, but can need three times --maxmemory; writes get READONLY when it is full",
             data_dir.display(),

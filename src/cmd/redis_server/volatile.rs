@@ -1,17 +1,19 @@
-//! A server with persistence turned off: it waits for no sync, keeps no history, and discards corrupt data.
+//! A server with persistence turned off: it stores no data, and each start is like its first.
 //!
-//! The flags alone do not decide that. Release 0.1.4 synced in spite of them, and users may rely on it, so a data
-//! directory that has ever synced continues to. So does a node that can have peers, because Raft relies on it.
+//! The flags alone do not decide that. Earlier releases stored the data in spite of them, and users may rely on it, so a
+//! data directory that has data keeps it. One that has ever synced continues to, and so does a node that can have peers,
+//! because Raft relies on it. One that has not waits for no sync, and is discarded if it is corrupt.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
 
-use super::prepare::{is_single, remove, rename};
+use super::prepare::{ensure_stopped, is_single, lock, remove, rename};
 use super::settings::is_unset;
 use crate::cmd::warn;
 use crate::config::Settings;
-use crate::storage::volatile;
+use crate::storage::{blank, owner, volatile};
 
 /// Turns syncing off if this node may. Returns the notice for the user.
 pub(super) fn configure(settings: &mut Settings) -> String {
@@ -36,11 +38,48 @@ pub(super) fn configure(settings: &mut Settings) -> String {
         if is_unset("RAFTLINE_STORAGE__HISTORY") {
             extensions.history = Some(Duration::ZERO);
         }
-        return "persistence is off: writes wait for no sync, and by default there is no history to undo them. The data \
-                survives a restart. After a power failure, the node starts with older data or none"
-            .into();
+        return match stores_nothing(settings) {
+            true => "persistence is off: the data is only in memory, and a restart loads the last save, if any",
+            false => "persistence is off: writes wait for no sync. This data directory still stores the data, or its \
+                      history, so it survives a restart. After a power failure, the node starts with older data or none",
+        }
+        .into();
     };
     format!("persistence stays on, because {obstacle}")
+}
+
+/// Whether the node must start with a blank data directory. A history needs the log.
+pub(super) fn stores_nothing(settings: &Settings) -> bool {
+    let (dir, extensions) = (&settings.config.node.data_dir, &settings.extensions);
+    extensions.is_volatile
+        && extensions.history == Some(Duration::ZERO)
+        && (!dir.exists() || blank::is_marked(dir))
+}
+
+/// A node that has been a cluster of its own does not wait to be added, although its data directory is blank.
+pub(super) fn found_again(settings: &mut Settings) {
+    let (node, cluster) = (&settings.config.node, &mut settings.config.cluster);
+    if blank::is_marked(&node.data_dir) && owner(&node.data_dir) == Some(node.id) {
+        cluster.join = false;
+    }
+}
+
+/// Removes a blank data directory, so that the node starts as it did the first time. `dir` is that of the directive.
+pub(super) fn discard_if_blank(dir: &Path, data_dir: &Path) -> Result<()> {
+    if !blank::is_marked(data_dir) {
+        return Ok(());
+    }
+    let _lock = lock(dir)?;
+    ensure_stopped(data_dir)?;
+    discard(data_dir)
+}
+
+fn discard(dir: &Path) -> Result<()> {
+    // An interrupted removal could leave files without the mark.
+    let discarded = dir.with_extension("discarded");
+    remove(&discarded)?;
+    rename(dir, &discarded)?;
+    remove(&discarded)
 }
 
 /// Removes a volatile data directory that is corrupt, so that the node starts as it did the first time.
@@ -49,15 +88,13 @@ pub(super) fn discard_if_corrupt(settings: &Settings) -> Result<()> {
         return Ok(());
     }
     let dir = &settings.config.node.data_dir;
-    let discarded = dir.with_extension("discarded");
-    remove(&discarded)?;
+    remove(&dir.with_extension("discarded"))?;
     if let Some(corruption) = volatile::find_corruption(dir)? {
         warn(format_args!(
             "{corruption}. A power failure can cause this while persistence is off; discarding {}",
             dir.display()
         ));
-        // An interrupted removal could leave files without the mark.
-        rename(dir, &discarded)?;
+        discard(dir)?;
     }
-    remove(&discarded)
+    Ok(())
 }

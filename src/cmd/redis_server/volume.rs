@@ -8,7 +8,8 @@ use anyhow::{Context, Result};
 use crate::config::Persistence;
 use crate::server::redis_files::append_only_files;
 
-/// The files to load, in order: a dump, or append-only files.
+/// The files to load, in order: a dump, append-only files, or none.
+#[derive(Default)]
 pub(super) struct Source {
     pub files: Vec<PathBuf>,
     pub is_append_only: bool,
@@ -42,7 +43,10 @@ impl Source {
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = Vec::from_iter(self.files.iter().map(|path| path.to_string_lossy()));
-        f.write_str(&names.join(", "))
+        match names.is_empty() {
+            true => f.write_str("no file"),
+            false => f.write_str(&names.join(", ")),
+        }
     }
 }
 

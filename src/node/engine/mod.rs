@@ -69,6 +69,8 @@ pub struct Engine {
     own_record: OwnRecord,
     /// The replica's deadline, if the caller has waited since the last iteration.
     idle_until: Option<Ticks>,
+    /// Whether the disk thread awaits the entries after the next snapshot.
+    is_log_requested: bool,
 }
 
 impl Engine {
@@ -95,6 +97,7 @@ impl Engine {
             users: Arc::default(),
             own_record: OwnRecord::default(),
             idle_until: None,
+            is_log_requested: false,
         }
     }
 
@@ -218,7 +221,10 @@ impl Engine {
                 }
             }
             Done::FilesLost(path) => replica.on_files_lost(path),
-            Done::NeedsSnapshot => replica.on_snapshot_needed(),
+            Done::NeedsSnapshot => {
+                self.is_log_requested = true;
+                replica.on_snapshot_needed();
+            }
             Done::DirectoryGone(reason) => replica.on_rewrite_failed(&reason),
             Done::FilesRestored => replica.on_files_restored(),
             Done::MarkedRebuild => {
@@ -237,7 +243,11 @@ impl Engine {
         let is_adopted = matches!(event, SnapshotEvent::Adopted(_));
         self.replica.on_snapshot(event, host);
         // This must precede the truncation of the log in memory past that snapshot.
-        if is_adopted && let Some((base, entries)) = self.replica.log_to_rewrite() {
+        if is_adopted
+            && let Some((base, entries)) = self
+                .replica
+                .log_to_rewrite(std::mem::take(&mut self.is_log_requested))
+        {
             host.rewrite_log(base, entries);
         }
     }

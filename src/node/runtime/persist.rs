@@ -23,6 +23,7 @@ use crate::storage::{CacheBound, Committed, ObsoleteFiles, PersistError, SparePr
 pub struct Disk {
     jobs: Arc<mpsc::Sender<Job>>,
     thread: thread::JoinHandle<()>,
+    is_blank: bool,
 }
 
 /// What the disk thread can do.
@@ -64,17 +65,24 @@ pub enum Job {
     StartSyncing(watch::Sender<bool>),
 }
 
-/// Lets any thread make a volatile node sync. It submits at most one job.
+/// Lets any thread make a volatile node sync. At most one of its jobs is pending.
 #[derive(Debug, Default)]
 pub(crate) struct SyncSwitch {
     /// Weak, because the disk thread runs until its queue is closed.
     jobs: OnceLock<Weak<mpsc::Sender<Job>>>,
+    was_blank: OnceLock<bool>,
     is_on: Mutex<Option<watch::Receiver<bool>>>,
 }
 
 impl SyncSwitch {
     pub(super) fn connect(&self, disk: &Disk) {
         self.jobs.get_or_init(|| Arc::downgrade(&disk.jobs));
+        self.was_blank.get_or_init(|| disk.is_blank);
+    }
+
+    /// Whether the node keeps its data in memory only.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.was_blank.get() == Some(&true) && !self.is_on()
     }
 
     /// Waits until every acknowledged write is durable. Returns `None` if the disk thread is not running, or fails.
@@ -87,7 +95,12 @@ impl SyncSwitch {
             }
             is_on
         };
-        let mut is_on = lock(&self.is_on).get_or_insert_with(submit).clone();
+        let mut is_on = {
+            let mut last = lock(&self.is_on);
+            // A job that has failed has closed its channel.
+            last.take_if(|is_on| is_on.has_changed().is_err() && !*is_on.borrow());
+            last.get_or_insert_with(submit).clone()
+        };
         is_on.wait_for(|is_on| *is_on).await.ok().map(drop)
     }
 
@@ -112,6 +125,7 @@ impl Disk {
         let (jobs, queue) = mpsc::channel();
         // Bounded by the jobs, which are: one batch, one snapshot, and a few measurements.
         let (done, results) = async_mpsc::unbounded_channel();
+        let is_blank = storage.is_blank();
         let worker = Worker::new(storage, done.clone(), remove)?;
         let thread = thread::Builder::new().name("disk".into()).spawn(move || {
             if let Err(error) = worker.run(&queue) {
@@ -119,7 +133,14 @@ impl Disk {
             }
         })?;
         let jobs = Arc::new(jobs);
-        Ok((Disk { jobs, thread }, results))
+        Ok((
+            Disk {
+                jobs,
+                thread,
+                is_blank,
+            },
+            results,
+        ))
     }
 
     /// Queues a job. Jobs run in order.

@@ -15,7 +15,7 @@ use crate::node::context::{Received, SnapshotEvent};
 use crate::node::feeds::Archive;
 use crate::node::snapshot::{Filled, Incoming, Outgoing, SnapshotError, Unloaded, write_snapshot};
 use crate::raft::{EntryId, Envelope, Message, SnapshotHeader};
-use crate::storage::{Deletions, ObsoleteFiles, Snapshots};
+use crate::storage::{Committed, Deletions, ObsoleteFiles, Snapshots};
 
 /// The chunk queue holds a few of the leader's windows. Further chunks are dropped, and Raft resends them.
 const CHUNKS_MAX: usize = 192;
@@ -313,6 +313,12 @@ fn run_file_jobs(
         match job {
             FileJob::SaveDeletions(deletions) => deletions.save(),
             FileJob::RemoveHistory => archive.remove_except(None),
+            FileJob::Take(header, view, _) if snapshots.are_skipped() => {
+                drop(view);
+                let (last, size_bytes) = (header.last, 0);
+                let result = Ok(Committed { last, size_bytes });
+                let _ = events.send(SnapshotEvent::Written { header, result });
+            }
             FileJob::Take(header, view, history) => {
                 archive.save(&header, &view, *history);
                 let keep_going = || !stopping.load(Ordering::Relaxed);

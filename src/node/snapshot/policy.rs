@@ -442,7 +442,10 @@ impl Compaction {
     ) {
         match result {
             Ok(committed) => {
-                tracing::info!(last = %header.last, bytes = committed.size_bytes, "snapshot written");
+                // A node that stores no data has skipped the file.
+                if committed.size_bytes > 0 {
+                    tracing::info!(last = %header.last, bytes = committed.size_bytes, "snapshot written");
+                }
                 self.written_ms = cx.now.wall_ms;
                 let in_flight = self.in_flight.as_mut();
                 let keep_after = in_flight.map_or(EntryId::default(), |in_flight| {

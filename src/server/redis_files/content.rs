@@ -23,8 +23,6 @@ pub(super) struct Content {
     pub version: Option<u16>,
     /// `None` unless raftline has written all of it.
     pub stamp: Option<Stamp>,
-    /// Whether it is from `raftline export`, and so may have only some keys.
-    pub is_export: bool,
 }
 
 impl Content {
@@ -32,7 +30,6 @@ impl Content {
         hash: UNREADABLE,
         version: None,
         stamp: None,
-        is_export: false,
     };
 
     pub(super) fn of_dump(persistence: &Persistence) -> Option<Content> {
@@ -67,7 +64,6 @@ impl Content {
             }
         }
         // An export has a stamp, but no target.
-        content.is_export = content.stamp.is_some() && target.is_none();
         content.version = target.unwrap_or(content.version.filter(|_| content.stamp.is_none()));
         content.hash = hasher.digest();
         Ok(content)

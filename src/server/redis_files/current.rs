@@ -1,13 +1,15 @@
 //! Decides at a start whether the data directory or Redis's files are current.
 //!
 //! [`compare`] collects the [`Facts`], and [`Facts::decide`] is the whole decision. Neither choice destroys the other
-//! copy: a load renames the data directory, and a save keeps the files that the node has not read.
+//! copy: a load renames the data directory, and a save keeps the files that the node has not read. Where a choice would
+//! hide writes and no `SHUTDOWN NOSAVE` has made it, the node exits.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
 use super::content::{Content, Found};
+use super::nosave::mark_path;
 use super::record::{Record, generations};
 use crate::base::platform::purge;
 use crate::config::{Config, Extensions, Persistence};
@@ -22,45 +24,36 @@ pub(crate) const RESTORE_REMEDY: &str = "stop the node, and run `redis-server --
 /// Which copy to serve.
 pub(crate) enum Current {
     Ours,
-    /// The state has only what the next one [inherits](Store::inherit).
-    Redis(Box<Store>),
-    /// The operator must choose, because Redis's files have changed and cannot be loaded for this reason.
-    Neither(&'static str),
+    Redis(Box<Reload>),
+    /// The operator must choose, because Redis's files cannot be loaded.
+    Neither {
+        obstacle: &'static str,
+        /// The file that records a `SHUTDOWN NOSAVE`, if that has chosen them.
+        nosave: Option<PathBuf>,
+    },
 }
 
-/// What the record says about the files that a start would load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Known {
-    /// See [`Record::preferred`].
-    Preferred,
-    /// They are the ones that it lists as present.
-    Listed,
-    /// See [`Record::superseded`].
-    Superseded,
-    /// The data directory was made from them, or the node has served beside them.
-    Seen,
-    No,
-}
-
-/// The revision in a file that this cluster has written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Revision {
-    BeforeLastSave,
-    SinceLastSave,
-    BeyondLog,
+/// What a load must know about the data directory that it replaces.
+#[derive(Default)]
+pub(crate) struct Reload {
+    /// A state with only what the next one [inherits](Store::inherit).
+    pub inherited: Store,
+    /// Whether `SHUTDOWN NOSAVE` has discarded writes in it.
+    pub has_unsaved_writes: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Facts {
-    known: Known,
-    /// `None` if another cluster or Redis has written the files.
-    revision: Option<Revision>,
-    /// Whether the node has only the data that it last read from, or wrote to, this place.
+    /// Whether `SHUTDOWN NOSAVE` has stopped the node, without `appendonly`.
+    is_nosave: bool,
+    /// Whether the files are those that the record lists.
+    is_listed: bool,
+    /// Whether the record shows that they are no attempt to restore a backup: see [`is_explained`].
+    is_explained: bool,
+    /// Whether the node has only data that was saved.
     is_saved: bool,
-    has_keys: bool,
-    is_single: bool,
-    /// Whether the files are inside the data directory, which a load would rename.
-    is_inside: bool,
+    /// Why this node can load no files.
+    obstacle: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,31 +65,18 @@ enum Decision {
 
 impl Facts {
     fn decide(self) -> Decision {
-        let obstacle = match self {
-            Facts { is_inside: true, .. } => Some("they are inside the data directory"),
-            Facts { is_single: false, .. } => Some("only a single node loads them"),
+        let load = self.obstacle.map_or(Decision::Load, Decision::Exit);
+        match self {
+            // Both copies have the same data.
             Facts {
-                is_saved: false,
-                known,
+                is_listed: true,
+                is_saved: true,
                 ..
-            } if known != Known::Preferred => Some("raftline has writes that they lack"),
-            _ => None,
-        };
-        match (self.known, self.revision, obstacle) {
-            (Known::Preferred, ..) => obstacle.map_or(Decision::Load, Decision::Exit),
-            (Known::Listed | Known::Superseded, ..) => Decision::Keep,
-            (_, Some(Revision::SinceLastSave), None) if !self.has_keys => Decision::Load,
-            // An export, which may have only some keys. A member gets what its log lacks from the others.
-            (_, Some(Revision::SinceLastSave), _) => Decision::Keep,
-            (_, Some(Revision::BeyondLog), _) if !self.is_single => Decision::Keep,
-            // The dump was copied after the data directory, and has all its writes.
-            (Known::No, Some(Revision::BeyondLog), _) if !self.is_inside => Decision::Load,
-            // Redis has run, or a backup was restored, and no write would be lost.
-            (.., None) => Decision::Load,
-            // The node has already gone on from these files, or without them.
-            (Known::Seen, ..) => Decision::Keep,
-            (_, Some(Revision::BeforeLastSave), _) if self.is_single => Decision::Keep,
-            (.., Some(obstacle)) => Decision::Exit(obstacle),
+            } => Decision::Keep,
+            Facts { is_nosave: true, .. } => load,
+            _ if self.is_listed || self.is_explained => Decision::Keep,
+            Facts { is_saved: true, .. } => load,
+            _ => Decision::Exit(self.obstacle.unwrap_or("raftline has writes that they lack")),
         }
     }
 }
@@ -109,58 +89,95 @@ pub(crate) fn compare(
     data_dir: &Path,
     is_single: bool,
 ) -> Result<Current> {
-    let (dir, remedy) = (data_dir.display(), archive_remedy(data_dir));
     ensure_unmixed(data_dir)?;
-    let Some(record) = Record::read(data_dir)? else {
+    let nosave = Some(mark_path(data_dir)).filter(|path| path.exists());
+    let Some(record) = Record::read(data_dir)?.or_else(|| nosave.as_ref().map(|_| Record::default())) else {
         if found.source().is_some() {
             tracing::warn!(
-                "{dir} has no record of Redis's files, so they are not read. If Redis has run here since raftline \
-                 first did, its writes are missing; the first save keeps its files in before-raftline"
+                "{} has no record of Redis's files, so they are not read. If Redis has run here since raftline first \
+                 did, its writes are missing; the first save keeps its files in before-raftline",
+                data_dir.display()
             );
         }
         return Ok(Current::Ours);
     };
     warn_of_others(found, &record);
-    let Some(source) = found.source() else {
+    let (source, is_append_only) = (found.source(), found.is_append_only);
+    let is_preferred = source.is_some_and(|dump| record.preferred == Some(dump.hash) && !is_append_only);
+    let is_nosave = nosave.is_some() || is_preferred;
+    let is_listed = source.is_none_or(|source| record.lists(source, is_append_only));
+    // The state would not affect the decision, and reading it would double the time of a start.
+    if is_listed && !is_nosave {
         return Ok(Current::Ours);
-    };
-    let mut facts = Facts {
-        known: known(source, found.is_append_only, &record),
-        revision: None,
-        is_saved: false,
-        has_keys: true,
-        is_single,
-        is_inside: persistence.is_inside(data_dir)?,
-    };
-    let mut inherited = Store::new();
-    // Otherwise, the state does not affect the decision, and reading it would double the time of a start.
-    if matches!(facts.known, Known::Preferred | Known::Seen | Known::No) {
-        let has_moved = record
-            .versions(found.is_append_only)
-            .iter()
-            .any(|version| version.is_inside);
-        let digest = record.digest(found.is_append_only).filter(|_| !has_moved);
-        let stopped = Stopped::read(data_dir, digest).map_err(|error| anyhow!("{error:#}. {remedy}"))?;
-        facts.revision = revision(source, &record, &stopped.store);
-        (facts.is_saved, facts.has_keys) = (stopped.has_digest, !stopped.store.is_empty());
-        facts.is_single &= stopped.members <= 1;
-        inherited = stopped.store.inheritance();
-        // The start does not reuse all pages of the old state, and may need the whole container.
-        drop(stopped);
-        purge();
     }
-    let decision = facts.decide();
-    if decision == Decision::Keep && facts.known != Known::Listed {
-        tracing::warn!(
-            "Redis's files have changed, but are not read, because {dir} has been used since they were made. To load \
-             a dump into a single node instead, {RESTORE_REMEDY}. A save keeps unread files in before-raftline*"
-        );
+    // The record then describes files in another place.
+    let has_moved = record
+        .versions(is_append_only)
+        .iter()
+        .any(|version| version.is_inside);
+    let is_inside = persistence.is_inside(data_dir)?;
+    let digest = match source {
+        Some(_) => record.digest(is_append_only).filter(|_| !has_moved || is_inside),
+        None => Some(Store::new().data_digest()),
+    };
+    let stopped = Stopped::read(data_dir, digest)
+        .map_err(|error| anyhow!("{error:#}. {}", archive_remedy(data_dir)))?;
+    let is_member = !is_single || stopped.members > 1;
+    let revision = source.and_then(|source| own_revision(source, &stopped.store));
+    let facts = Facts {
+        is_nosave,
+        is_listed,
+        is_explained: source.is_some_and(|source| {
+            is_explained(source, revision, &record, is_member, has_moved && !is_inside)
+        }),
+        // A dump that was copied after the data directory has all its writes.
+        is_saved: stopped.has_digest || !is_listed && revision > Some(stopped.store.applied()),
+        obstacle: (is_inside.then_some("they are inside the data directory"))
+            .or(is_member.then_some("only a single node loads them")),
+    };
+    let inherited = stopped.store.inheritance();
+    // The start does not reuse all pages of the old state, and may need the whole container.
+    drop(stopped);
+    purge();
+    Ok(conclude(facts, inherited, nosave))
+}
+
+fn conclude(facts: Facts, inherited: Store, nosave: Option<PathBuf>) -> Current {
+    match facts.decide() {
+        Decision::Keep => {
+            if !facts.is_listed {
+                tracing::warn!(
+                    "Redis's files have changed, but are not read, because the data directory has been used since \
+                     they were made. To load a dump into a single node instead, {RESTORE_REMEDY}. A save keeps unread \
+                     files in before-raftline*"
+                );
+            }
+            Current::Ours
+        }
+        Decision::Load => Current::Redis(Box::new(Reload {
+            inherited,
+            has_unsaved_writes: !facts.is_saved,
+        })),
+        Decision::Exit(obstacle) => Current::Neither { obstacle, nosave },
     }
-    Ok(match decision {
-        Decision::Keep => Current::Ours,
-        Decision::Load => Current::Redis(Box::new(inherited)),
-        Decision::Exit(obstacle) => Current::Neither(obstacle),
-    })
+}
+
+/// Whether changed files cannot be a backup that the operator wants to load. `revision` is that of [`own_revision`].
+fn is_explained(
+    source: Content,
+    revision: Option<u64>,
+    record: &Record,
+    is_member: bool,
+    has_moved: bool,
+) -> bool {
+    let is_beside = record.beside.contains(&source.hash) || record.unread.contains(&source.hash);
+    let is_seen = is_beside || record.loaded == Some(source.hash);
+    // An export or a dump that a client has written into the volume since the last save.
+    let is_recent = revision >= Some(record.revision);
+    record.superseded.contains(&source.hash)
+        || is_recent && is_beside
+        || is_member && (is_recent || is_seen)
+        || has_moved && (revision.is_some() || is_seen)
 }
 
 /// Whether the configuration is that of a single node. `RAFT ADD` may still have given it peers.
@@ -186,25 +203,12 @@ fn ensure_unmixed(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn known(source: Content, is_append_only: bool, record: &Record) -> Known {
-    match source.hash {
-        hash if record.preferred == Some(hash) && !is_append_only => Known::Preferred,
-        _ if record.lists(source, is_append_only) => Known::Listed,
-        hash if record.superseded.contains(&hash) => Known::Superseded,
-        hash if record.loaded == Some(hash) || record.unread.contains(&hash) => Known::Seen,
-        _ => Known::No,
-    }
-}
-
-fn revision(source: Content, record: &Record, store: &Store) -> Option<Revision> {
+/// The revision in a file that the cluster of this state has written.
+fn own_revision(source: Content, store: &Store) -> Option<u64> {
     let stamp = source
         .stamp
-        .filter(|stamp| Some(stamp.cluster_id) == store.cluster_id())?;
-    Some(match stamp.revision {
-        revision if revision > store.applied() => Revision::BeyondLog,
-        revision if revision < record.revision => Revision::BeforeLastSave,
-        _ => Revision::SinceLastSave,
-    })
+        .filter(|stamp| Some(stamp.cluster_id) == store.cluster_id());
+    stamp.map(|stamp| stamp.revision)
 }
 
 /// Warns of changes in the files that `appendonly` does not select.
@@ -291,46 +295,35 @@ impl Stopped {
 
 #[cfg(test)]
 mod tests {
-    use super::Revision::{BeforeLastSave, BeyondLog, SinceLastSave};
     use super::*;
 
-    /// The columns are a single node without and with unsaved writes, the same with the files inside its directory, and
-    /// those four for a member. The letters stand for keep, load and exit; `e` loads only into a node without keys.
+    /// The columns are a node without and with unsaved writes, and the same for one that can load no files. The letters
+    /// stand for keep, load and exit.
     #[test]
     fn every_combination_of_facts_has_the_expected_decision() {
-        let revisions = [None, Some(BeforeLastSave), Some(SinceLastSave), Some(BeyondLog)];
-        for (known, rows) in [
-            (Known::Preferred, ["LLEEEEEE"; 4]),
-            (Known::Listed, ["KKKKKKKK"; 4]),
-            (Known::Superseded, ["KKKKKKKK"; 4]),
-            (Known::Seen, ["LKKKKKKK", "LKKKKKKK", "eKKKKKKK", "LKKKKKKK"]),
-            (Known::No, ["LEEEEEEE", "LKKKEEEE", "eKKKKKKK", "LLEEKKKK"]),
+        for (is_nosave, is_listed, is_explained, row) in [
+            (true, true, false, "KLKE"),
+            (true, false, true, "LLEE"),
+            (true, false, false, "LLEE"),
+            (false, true, false, "KKKK"),
+            (false, false, true, "KKKK"),
+            (false, false, false, "LEEE"),
         ] {
-            for (revision, row) in revisions.into_iter().zip(rows) {
-                let letter = |column: u8| {
-                    let [is_saved, is_outside, is_single] = [1, 2, 4].map(|bit| column & bit == 0);
-                    let facts = Facts {
-                        known,
-                        revision,
-                        is_saved,
-                        has_keys: true,
-                        is_single,
-                        is_inside: !is_outside,
-                    };
-                    match [true, false].map(|has_keys| Facts { has_keys, ..facts }.decide()) {
-                        [Decision::Keep, Decision::Keep] => 'K',
-                        [Decision::Load, Decision::Load] => 'L',
-                        [Decision::Exit(_), Decision::Exit(_)] => 'E',
-                        [Decision::Keep, Decision::Load] => 'e',
-                        _ => '?',
-                    }
+            let letter = |column: u8| {
+                let facts = Facts {
+                    is_nosave,
+                    is_listed,
+                    is_explained,
+                    is_saved: column & 1 == 0,
+                    obstacle: (column > 1).then_some("an obstacle"),
                 };
-                assert_eq!(
-                    String::from_iter((0..8).map(letter)),
-                    row,
-                    "{known:?}, {revision:?}"
-                );
-            }
+                match facts.decide() {
+                    Decision::Keep => 'K',
+                    Decision::Load => 'L',
+                    Decision::Exit(_) => 'E',
+                }
+            };
+            assert_eq!(String::from_iter((0..4).map(letter)), row);
         }
     }
 }

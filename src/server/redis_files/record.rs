@@ -19,8 +19,8 @@ use super::replace::ORIGINALS;
 use crate::config::Persistence;
 use crate::kv::Store;
 use crate::kv::rdb::{Dialect, VALKEY_VERSION};
-use crate::storage::REDIS_RECORD_NAME;
 use crate::storage::fs::{Fs, RealFs, durable_rename};
+use crate::storage::{REDIS_RECORD_NAME, blank};
 
 const NAME: &str = REDIS_RECORD_NAME;
 const GENERATION_PREFIX: &str = "redis-generation-";
@@ -90,7 +90,9 @@ pub(super) struct Record {
     pub loaded: Option<u64>,
     /// The hashes of the latest files that the node has served beside, and has not read.
     pub unread: Vec<u64>,
-    /// The hash of the dump that `SHUTDOWN NOSAVE` has chosen over the data directory, until a node serves again.
+    /// The same, including the exports that a save may replace.
+    pub beside: Vec<u64>,
+    /// Set by release 0.1.7 where later ones write the mark of `nosave`.
     pub preferred: Option<u64>,
     /// The revision of the last save or load.
     pub revision: u64,
@@ -236,6 +238,8 @@ pub(crate) fn record_load(
         loaded: found.source().map(|source| source.hash),
         revision: store.applied(),
         is_final: true,
+        // Each start of a node without persistence loads its last save.
+        has_kept_originals: blank::is_marked(staging) && found.is_stamped(),
         ..Record::new(found, old.format.unwrap_or_default())
     };
     let versions = record.dump.iter_mut().chain(&mut record.append_only);
@@ -288,7 +292,6 @@ mod tests {
                 hash: 1,
                 version,
                 stamp,
-                is_export: false,
             })
         };
         let before = Format {

@@ -94,7 +94,7 @@ impl Replacement {
         if self.writes_dump {
             durable_rename(&RealFs, &temporary, &dump).context(cannot("replace", &dump))?;
             (record.dump, record.revision, record.is_final) = (vec![version], revision, self.is_final);
-            record.unread.clear();
+            (record.unread, record.beside) = (Vec::new(), Vec::new());
         }
         warn_if_raised(encoding);
         record.write(&self.data_dir)

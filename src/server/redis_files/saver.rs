@@ -20,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::shutdown::Obeyed;
 use super::current::{RESTORE_REMEDY, is_configured_single};
+use super::names::record_instance;
+use super::nosave::{self, replaced_directories};
 use super::properties::properties;
 use super::record::Record;
 use super::replace::Replacement;
@@ -28,9 +30,7 @@ use crate::base::lock;
 use crate::client::{SaveRequest, Service};
 use crate::config::{Config, Extensions, Persistence};
 use crate::kv::{DataVersion, Import, Reply};
-use crate::node::{
-    HeldView, Node, NodeError, Operation, Outcome, ReadMode, Rescue, Status, Task, yield_to_requests,
-};
+use crate::node::{HeldView, Node, NodeError, Operation, Outcome, ReadMode, Rescue, Task, yield_to_requests};
 use crate::storage::volatile;
 
 const RULE_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,6 +66,8 @@ struct Turn {
     /// The time of the last successful save, or of the start.
     saved_at: Instant,
     watch: Watch,
+    /// The replaced data directories that may have unsaved writes.
+    replaced: Vec<PathBuf>,
 }
 
 /// Why the node saves.
@@ -116,6 +118,7 @@ impl Saver {
             turn: Turn {
                 saved_at: Instant::now(),
                 watch: Watch::default(),
+                replaced: Vec::new(),
             }
             .into(),
         });
@@ -130,6 +133,7 @@ impl Saver {
         let resumed = Record::resume(&self.persistence, &self.data_dir).and_then(|mut record| {
             let was_final = std::mem::take(&mut record.is_final);
             record.preferred = None;
+            record_instance(&self.persistence, &self.data_dir)?;
             record.write(&self.data_dir)?;
             let is_used = !self.persistence.is_off() || record.dump.iter().any(|dump| dump.hash.is_some());
             Ok((record.digest(self.persistence.appendonly), is_used && !was_final))
@@ -138,15 +142,22 @@ impl Saver {
             .inspect_err(|error| tracing::warn!("{error:#}"))
             .unwrap_or_default();
         self.service.saves.on_seen(digest, None);
+        let mut replaced = replaced_directories(&self.data_dir);
+        self.service
+            .saves
+            .set_unsaved_problem(nosave::problem(&mut replaced));
         tokio::spawn(async move {
-            self.watch(&mut *self.turn.lock().await).await;
+            let mut turn = self.turn.lock().await;
+            turn.replaced = replaced;
+            self.watch(&mut turn).await;
+            drop(turn);
             self.service.until_loaded().await;
             while self.catch_up().await.is_err() {
                 sleep(RULE_INTERVAL).await;
             }
             let version = self.version().await;
             self.service.saves.on_replayed(version);
-            if may_be_behind && digest != Some(version.digest) {
+            if may_be_behind && !self.node.sync_switch().is_blank() && digest != Some(version.digest) {
                 tracing::warn!(
                     "Redis's files are behind: the latest writes are only in {}. Run SAVE before you copy the files \
                      or return to Redis. That overwrites them; to load the dump instead, {RESTORE_REMEDY}",
@@ -199,15 +210,22 @@ impl Saver {
         }
     }
 
-    /// Reports files that another program has changed.
+    /// Reports files that another program has changed, and replaced directories with unsaved writes.
     async fn watch(&self, turn: &mut Turn) {
         let (mut watch, persistence) = (turn.watch.clone(), self.persistence(false));
-        let data_dir = self.data_dir.clone();
-        let check = move || (watch.check(&persistence, &data_dir), watch);
-        let Ok((seen, watch)) = spawn_blocking(check).await else {
+        let (data_dir, mut replaced) = (self.data_dir.clone(), turn.replaced.clone());
+        let check = move || {
+            (
+                watch.check(&persistence, &data_dir),
+                watch,
+                nosave::problem(&mut replaced),
+            )
+        };
+        let Ok((seen, watch, unsaved)) = spawn_blocking(check).await else {
             return;
         };
         turn.watch = watch;
+        self.service.saves.set_unsaved_problem(unsaved);
         match seen {
             Ok(None) => {}
             Ok(Some(seen)) => self.service.saves.on_seen(seen.digest, seen.problem),
@@ -261,7 +279,7 @@ impl Saver {
         let mut turn = self.turn.lock().await;
         let caught_up = timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
         let doubt = match caught_up.is_ok_and(|view| view.is_ok()) {
-            _ if self.status_if_alone().await.is_some() => None,
+            _ if self.is_alone().await => None,
             true => Some("the other members can still take writes"),
             false => Some("this member has not caught up with its cluster"),
         };
@@ -364,13 +382,11 @@ impl Saver {
         Ok(revision)
     }
 
-    /// `None` unless this node is its cluster's only member.
-    async fn status_if_alone(&self) -> Option<Box<Status>> {
-        match self.node.ask(Operation::Status).await? {
-            Outcome::Status(status) if matches!(&status.members[..], [only] if only.id == status.node) => {
-                Some(status)
-            }
-            _ => None,
+    /// Whether this node is its cluster's only member.
+    async fn is_alone(&self) -> bool {
+        match self.node.ask(Operation::Status).await {
+            Some(Outcome::Status(status)) => matches!(&status.members[..], [only] if only.id == status.node),
+            _ => false,
         }
     }
 

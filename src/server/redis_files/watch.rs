@@ -3,7 +3,7 @@
 //! The record gets their hashes, so that after a kill, the node knows that it has served beside these files.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Result;
 
@@ -24,8 +24,6 @@ type Metadata = Vec<(u64, u64, i64, i64)>;
 pub(super) struct Watch {
     /// As of the last check or save. The files are read only when it changes.
     metadata: Option<Metadata>,
-    /// Of the dump that the node has last written, or has found at its start.
-    own_dump: Option<Metadata>,
 }
 
 /// What a check has found.
@@ -39,8 +37,6 @@ pub(super) struct Seen {
 impl Watch {
     /// Returns `None` if nothing has changed. Blocks on the disk, and must not run during a save.
     pub(super) fn check(&mut self, persistence: &Persistence, data_dir: &Path) -> Result<Option<Seen>> {
-        self.own_dump
-            .get_or_insert_with(|| describe(dump_file(persistence)));
         let now = metadata(persistence);
         let before = self.metadata.replace(now.clone());
         if before == Some(now) {
@@ -60,8 +56,9 @@ impl Watch {
             content.stamp.is_none() || before.is_none() || record.unread.contains(&content.hash)
         });
         let unread = Vec::from_iter(unread.map(|content| content.hash));
-        if unread != record.unread {
-            record.unread = unread;
+        let beside = Vec::from_iter(changed().map(|content| content.hash));
+        if unread != record.unread || beside != record.beside {
+            (record.unread, record.beside) = (unread, beside);
             record.write(data_dir)?;
         }
         let unread =
@@ -74,35 +71,6 @@ impl Watch {
 
     pub(super) fn on_saved(&mut self, persistence: &Persistence) {
         self.metadata = Some(metadata(persistence));
-        self.own_dump = Some(describe(dump_file(persistence)));
-    }
-
-    /// Makes the next start load the dump, if another program has put it there, and it is no export of this cluster.
-    /// Returns whether that is so. A copy of the latest save shows only in the file's metadata.
-    pub(super) fn prefer_dump(
-        &self,
-        persistence: &Persistence,
-        data_dir: &Path,
-        cluster_id: Option<[u8; 16]>,
-    ) -> Result<bool> {
-        let Some(dump) = Content::of_dump(persistence) else {
-            return Ok(false);
-        };
-        // A start cannot load it from there, and would exit.
-        if persistence.is_inside(data_dir)? {
-            return Ok(false);
-        }
-        let (mut record, now) = (
-            Record::resume(persistence, data_dir)?,
-            describe(dump_file(persistence)),
-        );
-        let has_changed = self.own_dump.as_ref().is_some_and(|own| *own != now)
-            || !record.lists(dump, false) && !is_known(dump, &record);
-        if !has_changed || dump.is_export && dump.stamp.map(|stamp| stamp.cluster_id) == cluster_id {
-            return Ok(false);
-        }
-        record.preferred = Some(dump.hash);
-        record.write(data_dir).map(|()| true)
     }
 }
 
@@ -114,11 +82,8 @@ fn metadata(persistence: &Persistence) -> Metadata {
     let logs = persistence
         .appendonly
         .then(|| append_only_files(persistence).ok());
-    describe(logs.flatten().into_iter().flatten().chain(dump_file(persistence)))
-}
-
-fn describe(files: impl IntoIterator<Item = PathBuf>) -> Metadata {
-    let found = files.into_iter().filter_map(|file| file.metadata().ok());
+    let files = logs.flatten().into_iter().flatten().chain(dump_file(persistence));
+    let found = files.filter_map(|file| file.metadata().ok());
     found
         .map(|file| (file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
         .collect()

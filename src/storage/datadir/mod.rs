@@ -19,6 +19,8 @@ pub(super) const SNAPSHOTS_DIR_NAME: &str = "snapshots";
 pub(super) const HISTORY_DIR_NAME: &str = "history";
 /// In the log's directory: see `storage::volatile`.
 pub(super) const VOLATILE_NAME: &str = "volatile.tmp";
+/// In the log's directory: see `storage::blank`.
+pub(super) const BLANK_NAME: &str = "blank.tmp";
 /// The files of a node that runs as `redis-server`. Higher layers read and write them.
 pub(crate) const REDIS_EVICTION_NAME: &str = "redis-eviction";
 pub(crate) const REDIS_RECORD_NAME: &str = "redis-record";
@@ -44,6 +46,10 @@ impl Fsync {
 
     pub(super) fn turn_on(&self) {
         self.0.store(true, SeqCst);
+    }
+
+    pub(super) fn turn_off(&self) {
+        self.0.store(false, SeqCst);
     }
 }
 

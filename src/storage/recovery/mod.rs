@@ -231,6 +231,8 @@ impl<'a, F: Fs> DataDir<'a, F> {
         };
         let mut snapshots = Snapshots::new(fs.clone(), snapshots_dir, options.fsync, Some(Arc::clone(lock)));
         snapshots.fsync = self.wal_options.fsync.clone();
+        let is_blank = names.iter().any(|name| name == datadir::BLANK_NAME);
+        snapshots.was_blank = is_blank;
         let storage = Storage {
             snapshots,
             fs: fs.clone(),
@@ -245,6 +247,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             history: None,
             reserve_bytes: 0,
             is_volatile: names.iter().any(|name| name == datadir::VOLATILE_NAME),
+            is_blank,
             poisoned: None,
             lock_file: None,
             is_alone: false,
@@ -317,7 +320,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         };
         create_dir(fs, &wal_options.dir)?;
         datadir::remove_files(fs, &wal_options.dir, |name| {
-            Name::parse(name).is_some() && name != datadir::VOLATILE_NAME
+            Name::parse(name).is_some() && ![datadir::VOLATILE_NAME, datadir::BLANK_NAME].contains(&name)
         })?;
         wal::create(fs, wal_options, &identity)?;
         identity::write(fs, &options.dir, &identity)?;

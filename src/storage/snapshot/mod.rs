@@ -55,6 +55,8 @@ pub struct Snapshots<F: Fs = RealFs> {
     fs: F,
     pub(super) dir: PathBuf,
     pub(super) fsync: Fsync,
+    /// Whether the data directory was blank when it was opened.
+    pub(super) was_blank: bool,
     /// The free space that a snapshot must leave to the log; `None` outside a running node.
     log_share_bytes: Option<u64>,
     /// The data directory, if it is in one, stays locked until nothing writes to it any more.
@@ -67,6 +69,7 @@ impl<F: Fs> Clone for Snapshots<F> {
             fs: self.fs.clone(),
             dir: self.dir.clone(),
             fsync: self.fsync.clone(),
+            was_blank: self.was_blank,
             log_share_bytes: self.log_share_bytes,
             _lock: self._lock.clone(),
         }
@@ -79,9 +82,15 @@ impl<F: Fs> Snapshots<F> {
             fs,
             dir,
             fsync: Fsync::new(fsync),
+            was_blank: false,
             log_share_bytes: None,
             _lock: lock,
         }
+    }
+
+    /// Whether the node must write none, because its data directory is blank.
+    pub(crate) fn are_skipped(&self) -> bool {
+        self.was_blank && !self.fsync.is_on()
     }
 
     /// Makes snapshots fail rather than leave less than `bytes` free. One that fits into a single write is exempt.

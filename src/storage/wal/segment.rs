@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::format::{Header, HeaderError, LongBatch, PAGE_SECTORS, SECTOR_BYTES};
 use super::{applied_mark, end_mark};
-use crate::storage::datadir::{VERSION, VOLATILE_NAME, sync, sync_dir};
+use crate::storage::datadir::{BLANK_NAME, VERSION, VOLATILE_NAME, sync, sync_dir};
 use crate::storage::error::{Damage, DiskError, OpenError};
 use crate::storage::fs::{File, Fs};
 
@@ -35,6 +35,7 @@ impl Name {
                 applied_mark::NAME,
                 applied_mark::COMMIT_NAME,
                 VOLATILE_NAME,
+                BLANK_NAME,
             ]
             .contains(&name) =>
             {

@@ -20,7 +20,9 @@ fn grow(program: &Path, flags: &str) -> [Server; 3] {
     for (id, server) in (1..).zip(&mut servers) {
         server.program = program.into();
         if id == 1 {
-            put(&mut server.start(), "SET k v");
+            let mut client = server.start();
+            put(&mut client, "SET k v");
+            put(&mut client, "SAVE");
         }
         server.allow_peers(id);
         server.spawn();

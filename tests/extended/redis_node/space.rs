@@ -36,7 +36,9 @@ fn on_tmpfs(flags: &str, size_mib: u64, test: impl FnOnce(&mut Server, &Tmpfs)) 
 fn without_persistence_a_node_restarts_on_a_full_volume() {
     let flags = format!("{NO_PERSISTENCE} --maxmemory 1mb");
     on_tmpfs(&flags, 64, |server, tmpfs| {
-        put(&mut server.start(), "SET k v");
+        let mut client = server.start();
+        put(&mut client, "SET k v");
+        put(&mut client, "SAVE");
         for _ in 0..2 {
             server.kill();
             tmpfs.fill();

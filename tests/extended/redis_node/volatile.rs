@@ -1,4 +1,4 @@
-//! With persistence turned off.
+//! With persistence turned off, in a data directory that stores its data without syncs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,13 @@ use support::wait::{SOON, wait_for};
 use support::workload::put;
 
 use super::{NO_PERSISTENCE, Server, syncs};
+
+/// A history makes the node store its data, as releases 0.1.5 to 0.1.7 did without one.
+fn unsynced(flags: &str) -> Server {
+    let mut server = Server::new(&format!("{NO_PERSISTENCE} {flags}"));
+    server.variables.push(("RAFTLINE_STORAGE__HISTORY", "1h".into()));
+    server
+}
 
 /// The segments, snapshots and marks.
 fn files(server: &Server) -> Vec<PathBuf> {
@@ -37,9 +44,10 @@ fn assert_corruption_is_fatal(server: &mut Server) {
 
 #[test]
 fn a_single_node_does_not_sync_keeps_its_data_and_takes_no_members() {
-    let mut server = Server::new(NO_PERSISTENCE);
+    let mut server = unsynced("");
     for starts in 1..=3 {
         let mut client = server.start();
+        server.variables.clear();
         server.wait_for_log("persistence is off");
         assert!(!syncs(&mut client));
         assert_eq!(client.call("INCR starts").unwrap(), Reply::Integer(starts));
@@ -51,7 +59,7 @@ fn a_single_node_does_not_sync_keeps_its_data_and_takes_no_members() {
 
 #[test]
 fn it_starts_with_its_settings_whatever_became_of_the_unsynced_files() {
-    let mut server = Server::new(&format!("{NO_PERSISTENCE} --maxmemory 1mb"));
+    let mut server = unsynced("--maxmemory 1mb");
     server
         .variables
         .push(("RAFTLINE_STORAGE__SEGMENT_SIZE", "16KiB".into()));
@@ -105,7 +113,7 @@ fn it_starts_with_its_settings_whatever_became_of_the_unsynced_files() {
 /// Starts a volatile volume once after `change`, and then as before.
 fn assert_durable_after(change: impl Fn(&mut Server)) {
     for is_corrupted_at_once in [false, true] {
-        let mut server = Server::new(NO_PERSISTENCE);
+        let mut server = unsynced("");
         let program = server.program.clone();
         server
             .variables
@@ -146,7 +154,7 @@ fn config_set_turns_the_syncs_on_for_good() {
         "CONFIG SET appendfsync ALWAYS maxmemory 9mb",
         "MULTI;CONFIG SET storage.fsync true;EXEC",
     ] {
-        let mut server = Server::new(NO_PERSISTENCE);
+        let mut server = unsynced("");
         let mut client = server.start();
         put(&mut client, "SET k v");
         let rejected = client.call("CONFIG SET appendfsync always timeout x").unwrap();
@@ -168,7 +176,7 @@ fn config_set_turns_the_syncs_on_for_good() {
 
 #[test]
 fn config_set_succeeds_only_once_the_log_is_synced() {
-    let mut server = Server::new(NO_PERSISTENCE);
+    let mut server = unsynced("");
     let (pid, mut client) = (server.spawn().0.id(), server.client());
     let Some(_fault) = fail_syncs(pid, &server.path("raftline/log/0000000001.log")) else {
         return;
@@ -179,6 +187,27 @@ fn config_set_succeeds_only_once_the_log_is_synced() {
     );
     server.wait_for_log("Input/output error");
     assert!(server.path("raftline/log/volatile.tmp").exists());
+}
+
+/// `old` is a release that stores its data without syncs.
+pub fn check_unsynced_volumes_of(old: &Path) {
+    for is_saved in [false, true] {
+        let mut server = Server::new(NO_PERSISTENCE);
+        let mut client = server.start();
+        put(&mut client, "SET k v");
+        put(&mut client, if is_saved { "SAVE" } else { "RAFT SNAPSHOT" });
+        server.start();
+        // The old release starts on a blank directory, and then stores data in it.
+        let current = std::mem::replace(&mut server.program, old.into());
+        assert_eq!(server.start().call("INCR n").unwrap(), Reply::Integer(1));
+        server.program = current;
+        for count in 2..=3 {
+            let mut client = server.start();
+            assert!(!syncs(&mut client));
+            assert_eq!(client.call("INCR n").unwrap(), Reply::Integer(count));
+            assert_eq!(client.call("EXISTS k").unwrap(), Reply::Integer(is_saved.into()));
+        }
+    }
 }
 
 /// `old` is a release that syncs whatever its flags say.

@@ -50,6 +50,19 @@ fn a_node_whose_files_were_deleted_keeps_its_format_and_its_settings() {
 }
 
 #[test]
+fn the_volume_of_a_newer_server_loads_and_gets_a_version_that_it_reads() {
+    for (newer, saved) in [("REDIS0017", "REDIS0011"), ("VALKEY082", "REDIS0011")] {
+        let volume = Volume::new(&[]);
+        let dump = [newer.as_bytes(), b"\0\x01k\x01v\xff", &[0; 8]].concat();
+        fs::write(volume.path("dump.rdb"), dump).unwrap();
+        let mut node = volume.start(&raftline());
+        assert_eq!(node.value(), "v");
+        node.stop();
+        assert_eq!(header(&volume), saved);
+    }
+}
+
+#[test]
 fn every_server_starts_again_with_the_current_data() {
     let (long, entry) = ("text ".repeat(100), "XADD s * field".to_owned());
     let writes = [

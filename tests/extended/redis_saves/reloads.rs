@@ -35,12 +35,14 @@ fn a_restore_keeps_the_users_and_the_settings_that_have_no_directive() {
         "cache-databases 20",
         "redeliver-keys jobs:*",
         "delivery at-least-once",
+        "notify-keyspace-events Ex",
+        "stream-node-max-entries 7",
     ] {
         node.run(&format!("CONFIG SET {setting}"));
     }
     let questions = [
         "ACL LIST",
-        "CONFIG GET databases cache-databases redeliver-keys delivery",
+        "CONFIG GET databases cache-databases redeliver-keys delivery notify-keyspace-events stream-node-max-entries",
     ];
     let before = questions.map(|line| node.run(line));
     node.stop();

@@ -41,7 +41,6 @@ fn a_restore_replaces_whatever_the_volume_holds() {
     elsewhere.variables.push(("RAFTLINE_NODE__DATA_DIR", data_dir));
     for (name, volume) in [
         ("nothing", Volume::new(APPEND_ONLY)),
-        ("no persistence", unsaved(Volume::new(&["--save", ""]))),
         ("another name", unsaved(Volume::new(&["--dbfilename", "a.rdb"]))),
         ("another data directory", unsaved(elsewhere)),
         ("a lost log", with_junk("raftline/log")),
@@ -58,6 +57,19 @@ fn a_restore_replaces_whatever_the_volume_holds() {
             assert_eq!(node.value(), expected, "{name}");
             node.run("SET k later");
         }
+    }
+}
+
+#[test]
+fn a_restore_without_persistence_replaces_the_dump() {
+    let volume = unsaved(Volume::new(&["--save", ""]));
+    volume
+        .request_restore(&stopped_with("good", &[]).path("dump.rdb"))
+        .unwrap();
+    for _ in 0..2 {
+        let mut node = volume.start(&raftline());
+        assert_eq!(node.value(), "good");
+        node.run("SET k later");
     }
 }
 

@@ -11,8 +11,7 @@ use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 
 use super::reloads::stopped_with;
-use super::unread::export;
-use super::volume::{APPEND_ONLY, Server, Volume};
+use super::volume::{APPEND_ONLY, Server, Volume, assert_exits};
 
 const NO_RULES: &[&str] = &["--save", ""];
 
@@ -91,19 +90,22 @@ fn an_error_stops_nothing() {
     }
 }
 
+const DISCARDED: &str = "discarded unsaved writes";
+
 #[test]
-fn nosave_prefers_only_a_dump_that_was_put_there_before() {
+fn after_nosave_the_files_of_redis_are_current() {
     let other = stopped_with("other", &[]);
-    for (flags, dump, in_redis, expected) in [
-        (&[][..], "another server's", Some("other"), "other"),
-        (&[], "an older save", Some("older"), "older"),
-        (NO_RULES, "the latest save", Some("latest"), "latest"),
-        (&[], "untouched", Some("latest"), "unsaved"),
-        (&[], "copied afterwards", Some("older"), "unsaved"),
-        (&[], "an export", None, "unsaved"),
-        (APPEND_ONLY, "another server's", Some("unsaved"), "unsaved"),
+    for (flags, dump, expected) in [
+        (&[][..], "another server's", "other"),
+        (&[], "an older save", "older"),
+        (&[], "the latest save", "latest"),
+        (&[], "untouched", "latest"),
+        (NO_RULES, "untouched", "latest"),
+        (&[], "copied afterwards", "older"),
+        (&[], "deleted afterwards", ""),
+        (APPEND_ONLY, "another server's", "unsaved"),
     ] {
-        for (program, expected) in programs().zip([expected].into_iter().chain(in_redis)) {
+        for program in programs() {
             let volume = Volume::new(flags);
             let mut server = volume.start(&program);
             let [older, latest] = ["older", "latest"].map(|value| {
@@ -116,33 +118,85 @@ fn nosave_prefers_only_a_dump_that_was_put_there_before() {
                 "another server's" => volume.copy_from(&other, "dump.rdb"),
                 "an older save" => volume.restore(&older),
                 "the latest save" => fs::rename(latest.path("dump.rdb"), volume.path("dump.rdb")).unwrap(),
-                "an export" => export(&server, &volume, &["--prefix", "none"]),
                 _ => {}
             }
             shut_down(&mut server, "NOSAVE");
-            if dump == "copied afterwards" {
-                volume.restore(&older);
+            match dump {
+                "copied afterwards" => volume.restore(&older),
+                "deleted afterwards" => fs::remove_file(volume.path("dump.rdb")).unwrap(),
+                _ => {}
             }
-            assert_eq!(volume.start(&program).value(), expected, "{dump}, {program:?}");
-            let is_replaced = program == raftline() && expected != "unsaved";
+            let server = volume.start(&program);
+            assert_eq!(server.value(), expected, "{dump}, {program:?}");
+            let is_replaced = program == raftline() && flags.is_empty();
             assert_eq!(volume.path("raftline.replaced-1").exists(), is_replaced);
+            if program == raftline() {
+                server.wait_for_status(DISCARDED, is_replaced);
+            }
         }
     }
 }
 
-#[test]
-fn nosave_beside_a_dump_in_the_data_directory_leaves_a_node_that_starts() {
-    let mut volume = Volume::new(&[]);
-    let dir = volume.path("").to_str().unwrap().to_owned();
-    volume.variables.push(("RAFTLINE_NODE__DATA_DIR", dir));
+/// A volume whose node has saved `k` as `saved`, and has run `line` before `SHUTDOWN NOSAVE`.
+fn abandoned(volume: Volume, line: &str) -> Volume {
     let mut node = volume.start(&raftline());
-    node.run("SET k saved");
-    node.run("SAVE");
-    let backup = volume.backup();
-    node.run("SET k unsaved");
-    volume.restore(&backup);
+    for line in ["ACL SETUSER app on >secret", "SET k saved", "SAVE", line] {
+        node.run(line);
+    }
     shut_down(&mut node, "NOSAVE");
-    assert_eq!(volume.start(&raftline()).value(), "unsaved");
+    volume
+}
+
+#[test]
+fn the_writes_that_nosave_discards_are_reported_and_can_be_brought_back() {
+    let volume = abandoned(Volume::new(&[]), "APPEND k ,unsaved");
+    let (own, replaced) = (volume.path("raftline"), volume.path("raftline.replaced-1"));
+    // The command applies to one start only, but the problem stays.
+    for expected in ["saved", "later"] {
+        let mut node = volume.start(&raftline());
+        assert_eq!(node.value(), expected);
+        node.run("SET k later");
+        node.wait_for_status("raftline.replaced-1", true);
+        node.run("AUTH app secret");
+    }
+    let node = volume.start(&raftline());
+    fs::rename(&replaced, volume.path("elsewhere")).unwrap();
+    node.wait_for_status(DISCARDED, false);
+    drop(node);
+    fs::remove_dir_all(&own).unwrap();
+    fs::rename(volume.path("elsewhere"), own).unwrap();
+    assert_eq!(volume.start(&raftline()).value(), "saved,unsaved");
+}
+
+#[test]
+fn nosave_undoes_a_flush_and_replaces_nothing_without_unsaved_writes() {
+    for (line, is_replaced) in [("FLUSHDB", true), ("DEL absent", false)] {
+        let volume = abandoned(Volume::new(&[]), line);
+        for expected in ["saved", "later"] {
+            let mut node = volume.start(&raftline());
+            assert_eq!(node.value(), expected);
+            node.run("SET k later");
+        }
+        assert_eq!(volume.path("raftline.replaced-1").exists(), is_replaced);
+    }
+}
+
+#[test]
+fn after_nosave_a_node_that_cannot_load_the_dump_exits() {
+    let mut inside = Volume::new(&[]);
+    let dir = inside.path("raftline.own").to_str().unwrap().to_owned();
+    inside.variables.push(("RAFTLINE_NODE__DATA_DIR", dir));
+    let mut member = abandoned(Volume::new(&[]), "SET k unsaved");
+    member.join(1);
+    for (volume, dir) in [
+        (abandoned(inside, "SET k unsaved"), "raftline.own"),
+        (member, "raftline"),
+    ] {
+        let mark = volume.path(dir).join("log/nosave.tmp");
+        assert_exits(&volume, &format!("delete {}", mark.display()));
+        fs::remove_file(mark).unwrap();
+        assert_eq!(volume.start(&raftline()).value(), "unsaved");
+    }
 }
 
 #[test]

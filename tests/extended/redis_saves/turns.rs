@@ -41,7 +41,9 @@ impl Model {
         let content = self.volume.redis_content();
         if content.is_some() && content != self.known.0 && content != self.superseded {
             let is_saved = self.known.1.as_ref() == Some(&self.ours);
-            let has_conflict = !is_saved && !self.own.iter().any(|own| Some(own) == content.as_ref());
+            // Only a directory that has moved explains its own earlier files.
+            let is_own = self.own.iter().any(|own| Some(own) == content.as_ref());
+            let has_conflict = !(is_saved || is_own && self.known == (None, None));
             if has_conflict {
                 assert_exits(&self.volume, BOTH_CHANGED);
             }

@@ -80,19 +80,32 @@ fn a_seed_that_is_copied_at_each_start_is_ignored_and_kept_once() {
 }
 
 #[test]
-fn the_seed_of_a_node_with_unsaved_writes_does_not_stop_the_start() {
+fn an_older_dump_beside_unsaved_writes_stops_the_start() {
     let Some(redis) = Product::Redis7.program() else {
         return;
     };
     let seed = used_by(&redis, &[]);
-    let volume = seed.backup();
-    let mut node = volume.start(&raftline());
-    for line in ["SET k saved", "SAVE", "SET k unsaved"] {
-        node.run(line);
+    for is_own in [false, true] {
+        let volume = seed.backup();
+        let mut node = volume.start(&raftline());
+        node.run("SET k older");
+        node.run("SAVE");
+        let older = volume.backup();
+        for line in ["SET k saved", "SAVE", "SET k unsaved"] {
+            node.run(line);
+        }
+        drop(node);
+        volume.restore(if is_own { &older } else { &seed });
+        assert_exits(&volume, "raftline has writes that they lack");
     }
-    drop(node);
-    volume.restore(&seed);
-    assert_eq!(volume.start(&raftline()).value(), "unsaved");
+}
+
+/// Waits until the running node has recorded a changed dump.
+fn export_and_wait(node: &Server, volume: &Volume, flags: &[&str]) {
+    let record = || fs::read(volume.path("raftline/redis-record")).unwrap();
+    let before = record();
+    export(node, volume, flags);
+    wait_for("the record", SOON, || (record() != before).then_some(()));
 }
 
 #[test]
@@ -103,12 +116,13 @@ fn an_export_into_the_volume_never_replaces_the_data() {
     node.run("SET k saved");
     export(&node, &volume, &[]);
     node.run("SAVE");
-    export(&node, &volume, &["--prefix", "other"]);
+    export_and_wait(&node, &volume, &["--prefix", "other"]);
     drop(node);
     let mut node = volume.start(&raftline());
     assert_eq!(node.value(), "saved");
     node.run("SET k exported");
-    export(&node, &volume, &[]);
+    node.wait_for_status("an earlier copy of this node's data", true);
+    export_and_wait(&node, &volume, &[]);
     node.run("SET k last");
     drop(node);
     let mut node = volume.start(&raftline());
@@ -159,10 +173,10 @@ fn files_that_redis_writes_under_a_running_node_are_reported_and_kept() {
         server.stop();
         node.wait_for_log(CHANGED);
         node.wait_for_status(CHANGED, true);
-        drop(node);
-        let mut node = volume.start(&raftline());
-        assert_eq!(node.value(), "own");
-        node.wait_for_status(CHANGED, true);
+        // After a kill, the files could be a backup that the operator wants to load.
+        let killed = Volume::new(flags);
+        killed.copy_from(&volume, ".");
+        assert_exits(&killed, "raftline has writes that they lack");
         node.run("SAVE");
         node.wait_for_status(CHANGED, false);
         node.stop();

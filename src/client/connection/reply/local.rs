@@ -120,7 +120,8 @@ async fn reply_to_local(cx: &mut Context<'_>, resumed: Resumed) -> Response {
         Resumed(Local::Administer(Administration::ConfigSet(_)), _) => {
             match Box::pin(service.node.sync_switch().turn_on()).await {
                 Some(()) => Reply::Ok.into(),
-                None => err("writes are not synced: the disk has failed, or the node is stopping").into(),
+                None => err("writes are not synced: the disk is full or has failed, or the node is stopping")
+                    .into(),
             }
         }
         Resumed(Local::Administer(Administration::RotatePeerSecret), _) => {

@@ -1,6 +1,7 @@
 //! The disk thread's loop. Writes complete in order. One that finds the disk full waits and is retried, while the jobs
 //! that measure or free space overtake it.
 
+mod blank;
 mod lost;
 mod small_files;
 
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
 
+use self::blank::Blank;
 use self::lost::Files;
 pub use self::small_files::SmallFiles;
 use super::mark_schedule::MarkSchedule;
@@ -52,6 +54,8 @@ pub(super) struct Worker<F: Fs, R> {
     received: Option<Committed>,
     mark: MarkSchedule,
     files: Files,
+    /// Set while the data directory is blank.
+    blank: Option<Blank>,
     small_files: SmallFiles,
     /// When the files are checked next, or written again if they are lost.
     check_at: Instant,
@@ -60,6 +64,7 @@ pub(super) struct Worker<F: Fs, R> {
 impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
     pub(super) fn new(storage: Storage<F>, done: UnboundedSender<Done>, remove: R) -> std::io::Result<Self> {
         Ok(Worker {
+            blank: storage.is_blank().then(Blank::default),
             storage,
             done,
             remove,
@@ -79,6 +84,8 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
         if let Err(error) = self.storage.mark_running() {
             tracing::warn!(%error, "failed to mark the node as running; a copy of its directory may not start");
         }
+        // A load has left an empty snapshot, for its header.
+        self.stay_blank();
         self.mark.flush(&mut self.storage);
         self.storage.open_history();
         self.trim_history();
@@ -103,7 +110,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
     }
 
     fn step(&mut self, job: Option<Job>) -> Result<(), PersistError> {
-        job.map_or(Ok(()), |job| self.accept(job))?;
+        job.map_or(Ok(()), |job| self.accept_while_blank(job))?;
         if self.check_at <= Instant::now() {
             self.check_files();
         }
@@ -377,7 +384,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
 
     fn report_free_space(&mut self) {
         match self.storage.free_space_bytes() {
-            _ if self.files == Files::Lost => {}
+            _ if self.files == Files::Lost || self.blank.is_some() => {}
             // A quota, or a lack of inodes, does not show in the measurement.
             Ok(_) if self.retry_at.is_some() => self.report(Done::FreeSpace(0)),
             Ok(bytes) if bytes < self.storage.reserve_bytes() => {

@@ -10,10 +10,11 @@ use anyhow::Result;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::{Cause, RESTORE_REMEDY, Saver, Turn, report};
+use super::{Cause, Saver, Turn, report};
 use crate::base::lock;
 use crate::client::{Shutdown, ShutdownRequest};
 use crate::kv::{Error, err};
+use crate::server::redis_files::set_nosave;
 
 /// The `SHUTDOWN` that stops the node.
 pub(super) struct Obeyed {
@@ -34,8 +35,10 @@ impl Saver {
     }
 
     async fn shut_down(&self, options: Result<Shutdown, Error>) -> Result<(), Error> {
-        let status = self.status_if_alone().await.filter(|_| self.is_configured_single);
-        let (status, options) = (status.ok_or_else(Shutdown::rejection)?, options?);
+        if !self.is_configured_single || !self.is_alone().await {
+            return Err(Shutdown::rejection());
+        }
+        let options = options?;
         if options.save == Some(false) {
             // A running save would replace the dump.
             lock(&self.interrupt).cancel();
@@ -45,7 +48,7 @@ impl Saver {
         if self.stop.is_cancelled() {
             return Ok(());
         }
-        let saved_revision = match self.prepare_stop(options, status.cluster_id, &mut turn).await {
+        let saved_revision = match self.prepare_stop(options, &mut turn).await {
             Ok(revision) => revision,
             Err(_) if options.is_forced => None,
             Err(_) => return Err(err("Errors trying to SHUTDOWN. Check logs.")),
@@ -59,27 +62,20 @@ impl Saver {
     }
 
     /// Does what can fail, and logs the error. Returns the revision that it has saved.
-    async fn prepare_stop(
-        &self,
-        options: Shutdown,
-        cluster_id: Option<[u8; 16]>,
-        turn: &mut Turn,
-    ) -> Result<Option<u64>> {
+    async fn prepare_stop(&self, options: Shutdown, turn: &mut Turn) -> Result<Option<u64>> {
         let revision = match self.last_save(options.save).filter(|_| !options.is_forced) {
             Some(writes_dump) => Some(self.save_in_turn(Cause::Shutdown { writes_dump }, turn).await?),
             None => None,
         };
-        if options.save == Some(false) {
-            let (watch, persistence, dir) =
-                (turn.watch.clone(), self.persistence(false), self.data_dir.clone());
-            let prefer =
-                move || Ok(!persistence.appendonly && watch.prefer_dump(&persistence, &dir, cluster_id)?);
-            match spawn_blocking(prefer).await?.inspect_err(report)? {
-                true => tracing::warn!("the dump has changed, so a start without appendonly will load it"),
-                false => {
-                    tracing::info!("the data directory keeps every write; to load a dump, {RESTORE_REMEDY}")
-                }
-            }
+        let is_stored = !self.node.sync_switch().is_blank();
+        if options.save == Some(false) && is_stored && !self.persistence(false).appendonly {
+            let dir = self.data_dir.clone();
+            spawn_blocking(move || set_nosave(&dir, true))
+                .await?
+                .inspect_err(report)?;
+            tracing::info!(
+                "the next start serves Redis's files, and keeps any data directory that they replace"
+            );
         }
         Ok(revision)
     }

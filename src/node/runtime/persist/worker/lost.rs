@@ -38,6 +38,9 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
 
     pub(super) fn check_files(&mut self) {
         self.check_at = Instant::now() + CHECK_INTERVAL;
+        if self.blank.is_some() {
+            return self.check_blank_files();
+        }
         if self.files == Files::Whole {
             let lost = self.storage.find_lost_file();
             match lost.or_else(|| self.small_files.find_lost()) {
@@ -60,7 +63,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
     }
 
     /// Returns whether the log and the snapshots are complete.
-    fn restore_directory(&mut self) -> Result<bool, Box<dyn Error>> {
+    pub(super) fn restore_directory(&mut self) -> Result<bool, Box<dyn Error>> {
         let has_data = self.storage.restore_directory()?;
         self.small_files.restore()?;
         Ok(has_data)
