@@ -44,6 +44,7 @@ pub use acl::auth::User;
 pub(crate) use acl::auth::{LimitsByUser, PasswordPolicy};
 pub(crate) use acl::changes::declare_user;
 pub(crate) use acl::exact::exact_rules;
+pub(crate) use acl::migration::changed_rights;
 pub use acl::password::PasswordHash;
 pub(crate) use acl::password::sha256_hex;
 pub use acl::rule::Rule;
@@ -60,7 +61,9 @@ pub use compat::deterministic_service;
 pub use connection::{Ends, serve_connection};
 pub(crate) use connection::{StreamHooks, finish_serving, serve_stream};
 pub(crate) use introspection::config::{Directives, parse_save_rules};
-pub(crate) use introspection::directives::{Treatment, parse_redis_size, redis_name, treatment};
+pub(crate) use introspection::directives::{
+    Treatment, parse_redis_size, redis_name, treatment,
+};
 pub(crate) use introspection::replicated::set_task as config_set_task;
 pub use listener::serve;
 pub(crate) use listener::serve_bounded;

@@ -37,7 +37,7 @@ fn user_hash(user: &User, settings: &Settings) -> [u8; 32] {
             list([[user.is_enabled, user.accepts_any_password].map(u8::from)]),
             set(&user.hashes),
             set(&user.keys),
-            list(&user.commands),
+            list(user.commands_by_level().1),
             set(&user.channels),
             set(user.databases.iter().map(ToString::to_string)),
         ]);

@@ -127,10 +127,14 @@ fn publish_on_every_path(client: &mut Client, channel: &str, payload: &str) -> V
 #[test]
 fn clients_cannot_forge_sentinel_events_or_notifications() {
     let users = user("root", "'+all'", "keys = ['*']")
-        + &user("chat", "'+read', '+write'", "keys = ['chat/*']\nchannels = ['*']")
+        + &user(
+            "chat",
+            "'+read', '+write', '+@pubsub', '+eval'",
+            "keys = ['chat/*']\nchannels = ['*']",
+        )
         + &user(
             "reader",
-            "'+read', '+pubsub', '+session', '+eval'",
+            "'+read', '+@pubsub', '+session', '+eval'",
             "keys = ['*']",
         );
     let cluster = Cluster::builder(3)
@@ -202,7 +206,8 @@ fn users_see_only_their_channels_and_keys() {
 /// Matching takes hundreds of iterations, which an idle follower must run without waiting for its timers.
 #[test]
 fn messages_arrive_in_order_behind_one_that_is_expensive_to_match() {
-    let users = user("root", "'+all'", "keys = ['*']") + &user("app", "'+read'", "keys = ['app/*']");
+    let users = user("root", "'+all'", "keys = ['*']")
+        + &user("app", "'+read', '+@pubsub', '+ping'", "keys = ['app/*']");
     let cluster = Cluster::builder(3)
         .steady()
         .users(&users, "AUTH root secret")

@@ -1,5 +1,7 @@
 //! Users that are stored in the cluster.
 
+mod rules;
+
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

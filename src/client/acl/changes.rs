@@ -4,15 +4,18 @@ use bytes::Bytes;
 
 use super::auth::Users;
 use super::key_patterns;
+use super::level8;
 use super::password::{PasswordHash, sha256_hex};
 use super::rule::Rule;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserChange;
+use crate::client::commands::err;
 use crate::client::commands::login::DEFAULT_USER;
-use crate::client::commands::{self, err};
-use crate::kv::{DbIndex, DeleteUsers, Error, KeyAccess, Mutation, SetUser, SetUserV4, StoredUser, UserRule};
+use crate::kv::{
+    DbIndex, DeleteUsers, Error, FeatureLevel, KeyAccess, Mutation, SetUser, SetUserV4, StoredUser, UserRule,
+};
 
-const MODULE_CATEGORIES: &str = "bloom cms cuckoo json search tdigest timeseries topk";
+const EMPTY_CATEGORIES: &str = "array bloom cms cuckoo json search tdigest timeseries topk";
 
 impl Users {
     /// Validates a change, and returns its write.
@@ -74,26 +77,23 @@ pub(crate) fn declare_user(
     let mut user = StoredUser {
         name: name.to_owned().into(),
         channels: channels.clone(),
-        ..StoredUser::default()
+        ..StoredUser::new(FeatureLevel::LATEST)
     };
     for (text, number) in rules.iter().zip(1..) {
         let parsed = match text.to_ascii_lowercase().as_slice() {
-            // Redis means the command, and raftline the category.
-            [sign @ (b'+' | b'-'), name @ ..] if name == b"pubsub" => {
-                let subcommands = commands::find(name).into_iter().flat_map(|spec| spec.subcommands);
-                subcommands
-                    .map(|sub| parse_command(format!("{}pubsub|{}", char::from(*sign), sub.name).as_bytes()))
-                    .collect()
-            }
-            // The categories of Redis 8's modules have no commands here.
+            // These categories of Redis 8 have no commands here.
             [b'+' | b'-', b'@', name @ ..]
-                if MODULE_CATEGORIES.split(' ').any(|own| own.as_bytes() == name) =>
+                if EMPTY_CATEGORIES.split(' ').any(|own| own.as_bytes() == name) =>
             {
                 Ok(Vec::new())
             }
             _ => parse_rule(text),
         };
-        let applied = parsed.and_then(|parsed| parsed.iter().try_for_each(|rule| user.apply(rule)));
+        let applied = parsed.and_then(|parsed| {
+            parsed
+                .iter()
+                .try_for_each(|rule| user.apply(rule, FeatureLevel::LATEST))
+        });
         applied.map_err(|why| format!("rule {number}: {why}"))?;
         if text.eq_ignore_ascii_case(b"reset") {
             user.channels.clone_from(&channels);
@@ -212,7 +212,7 @@ fn needs_level_4(rule: &UserRule) -> bool {
         UserRule::Key(stored) => key_patterns::decode(stored).0 != KeyAccess::BOTH,
         UserRule::Command(text) => as_word(text)
             .and_then(Rule::parse)
-            .is_some_and(Rule::needs_level_4),
+            .is_some_and(level8::needs_level_4),
         _ => false,
     }
 }

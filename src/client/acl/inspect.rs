@@ -4,6 +4,8 @@ use bytes::Bytes;
 
 use super::auth::{Account, Users};
 use super::key_patterns;
+use super::migration::Migration;
+use super::rule::Rule;
 use crate::base::escape::excerpt;
 use crate::client::commands::administration::UserQuery;
 use crate::client::commands::login::DEFAULT_USER;
@@ -55,7 +57,7 @@ impl Description {
         if let Some(user) = &account.declared {
             return Description {
                 hashes: Vec::new(),
-                ..Description::stored(user)
+                ..Description::stored(user, &mut Migration::default())
             };
         }
         let rights = &account.rights;
@@ -71,11 +73,11 @@ impl Description {
         }
     }
 
-    fn stored(user: &StoredUser) -> Description {
+    fn stored(user: &StoredUser, migration: &mut Migration) -> Description {
         let mut flags = vec![if user.is_enabled { "on" } else { "off" }];
         flags.extend(user.accepts_any_password.then_some("nopass"));
-        let mut commands = prefixed("", &user.commands);
-        if commands.first().is_none_or(|first| first != "+@all") {
+        let mut commands = Vec::from_iter(migration.rules_of(user).iter().map(Rule::to_string));
+        if commands.first().is_none_or(|first| !first.ends_with("@all")) {
             commands.insert(0, "-@all".into());
         }
         Description {
@@ -157,7 +159,10 @@ impl Users {
     }
 
     fn lines(&self) -> Vec<String> {
-        self.list(configured_line, |user| Description::stored(user).line())
+        let mut migration = Migration::default();
+        self.list(configured_line, |user| {
+            Description::stored(user, &mut migration).line()
+        })
     }
 
     /// `ACL LIST` without the stored users.
@@ -177,7 +182,7 @@ impl Users {
     fn list(
         &self,
         show_configured: impl Fn(Option<&Account>) -> String,
-        show_stored: impl Fn(&StoredUser) -> String,
+        mut show_stored: impl FnMut(&StoredUser) -> String,
     ) -> Vec<String> {
         let (configured, stored) = self.all();
         let mut all = match configured {
@@ -193,7 +198,9 @@ impl Users {
 
     fn describe(&self, name: &[u8]) -> Option<Description> {
         if !self.is_configured(name) {
-            return self.stored(name).map(|user| Description::stored(&user));
+            return self
+                .stored(name)
+                .map(|user| Description::stored(&user, &mut Migration::default()));
         }
         Some(self.account(name).map_or_else(Description::open, |account| {
             Description::configured(&account, account.rights.channel_patterns())

@@ -6,6 +6,8 @@ pub(super) mod channels;
 pub(super) mod exact;
 mod inspect;
 mod key_patterns;
+mod level8;
+pub(super) mod migration;
 pub(super) mod password;
 pub(super) mod permissions;
 pub(crate) mod recheck;

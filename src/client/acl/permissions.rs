@@ -33,16 +33,11 @@ pub(super) struct Rights {
     /// `None` allows all.
     pub(super) databases: Option<BTreeSet<DbIndex>>,
     pub(super) commands: Vec<Rule>,
-    /// Whether `commands` come from a file of Redis, and mean what they do there.
-    pub(super) is_from_redis: bool,
 }
 
 impl Rights {
     fn allows(&self, entry: Entry) -> bool {
-        match self.is_from_redis {
-            true => rule::allows_in_redis(&self.commands, entry),
-            false => rule::allows(&self.commands, entry),
-        }
+        rule::allows(&self.commands, entry)
     }
 
     pub(super) fn channel_patterns(&self) -> &[String] {
@@ -60,9 +55,10 @@ pub(crate) struct Permissions {
     has_all_commands: bool,
     /// Whether any command that reads keys is allowed.
     reads_keys: bool,
-    /// Whether `FUNCTION LIST` is allowed without the code. Monitoring tools send it as any user.
+    /// Whether `FUNCTION LIST` is allowed without the code.
     lists_functions: bool,
-    denies_sync: bool,
+    /// Whether a rule with its name allows or denies `SYNC`.
+    sync: Option<bool>,
 }
 
 /// What is allowed of one command.
@@ -76,10 +72,12 @@ struct Allowed {
 impl Allowed {
     fn new(user: &Rights, spec: &'static CommandSpec) -> Allowed {
         let subs = Entry::family(spec).skip(1).filter(|sub| user.allows(*sub));
-        Allowed {
-            command: user.allows(Entry::command(spec)),
-            subcommands: subs.map(|sub| sub.own().name).collect(),
-        }
+        let subcommands = Vec::from_iter(subs.map(|sub| sub.own().name));
+        let command = match Entry::command(spec) {
+            entry if entry.needs_subcommand() => !subcommands.is_empty(),
+            entry => user.allows(entry),
+        };
+        Allowed { command, subcommands }
     }
 
     fn is_all_of(&self, spec: &CommandSpec) -> bool {
@@ -130,17 +128,14 @@ impl Permissions {
             channels,
             user.databases.clone(),
         );
-        let is_denied_by_name =
-            |entry| rules.iter().any(|rule| rule.names_subcommand(entry)) && !user.allows(entry);
         Permissions {
             grants: Arc::new(grants.with_partial_keys(partial.collect())),
             has_all_commands: all().all(|(spec, own)| own.is_all_of(spec)),
             reads_keys: commands::specs()
                 .flat_map(Entry::family)
                 .any(|entry| reads_keys(entry) && user.allows(entry)),
-            lists_functions: !user.is_from_redis
-                && !Entry::find(b"function|list").is_some_and(is_denied_by_name),
-            denies_sync: rule::denies_absent(rules, "sync"),
+            lists_functions: rule::lists_functions(rules),
+            sync: rule::names_sync(rules),
             commands: allowed,
         }
     }
@@ -194,12 +189,12 @@ impl Permissions {
         Err(self.user().denied(&format!("run the '{name}' command")))
     }
 
-    /// A dump needs this in addition to the rights of a backup.
-    pub(crate) fn check_sync(&self) -> Result<(), Error> {
-        match self.denies_sync {
-            true => Err(self.user().denied("run the 'sync' command")),
-            false => Ok(()),
-        }
+    /// Checks a dump, unless no rule names `SYNC`. It then needs the rights of a backup.
+    pub(crate) fn check_sync(&self) -> Option<Result<(), Error>> {
+        self.sync.map(|is_allowed| match is_allowed {
+            true => self.grants.check_scope(Scope::Everything),
+            false => Err(self.user().denied("run the 'sync' command")),
+        })
     }
 
     /// Fails unless the user is an administrator: one that changing users could give no further right.
@@ -383,18 +378,41 @@ mod tests {
         for (rules, allowed, refused) in [
             (
                 &[][..],
-                &["PING", "MULTI", "EXEC", "INFO", "ACL WHOAMI", "CLIENT ID"][..],
-                &["GET k", "SET k v"][..],
+                &["QUIT", "HELLO", "RESET"][..],
+                &[
+                    "GET k",
+                    "PING",
+                    "MULTI",
+                    "INFO",
+                    "SELECT 1",
+                    "ACL WHOAMI",
+                    "CLUSTER NODES",
+                    "FUNCTION LIST",
+                ][..],
             ),
             (
                 &["+read"],
-                &["GET k", "SCAN 0", "FEED"],
-                &["SET k v", "ONCE t SET k v", "CONFIG GET x", "RAFT STATUS"],
+                &["GET k", "SCAN 0", "PREFIX k"],
+                &[
+                    "SET k v",
+                    "ONCE t SET k v",
+                    "RAFT STATUS",
+                    "FEED FROM 0",
+                    "EVAL_RO x 0",
+                    "PSUBSCRIBE *",
+                ],
             ),
             (
                 &["+write"],
-                &["SET k v", "ONCE t SET k v", "SEQ 1 1 INCR k", "ONCE t EXEC"],
-                &["GET k", "WATCH k"],
+                &["SET k v", "ONCE t SET k v", "SEQ 1 1 INCR k"],
+                &[
+                    "GET k",
+                    "WATCH k",
+                    "ONCE t EXEC",
+                    "EVAL x 0",
+                    "PUBLISH c m",
+                    "SCRIPT FLUSH",
+                ],
             ),
             (
                 &["+write", "-flushall"],
@@ -413,25 +431,44 @@ mod tests {
             (&["+all", "-@scripting"], &["GET k"], &["EVAL x 0"]),
             (
                 &["+all", "-eval"],
-                &["FCALL_RO f 0"],
-                &["FCALL f 0", "FUNCTION LOAD x"],
+                &["FCALL f 0", "FUNCTION FLUSH"],
+                &["EVAL x 0"],
             ),
+            (&["+all", "-read"], &["EVAL_RO x 0"], &["GET k", "FEED"]),
+            (&["+pubsub"], &["PUBSUB CHANNELS"], &["PUBLISH c m"]),
             (
-                &["+read"],
-                &["FCALL_RO f 0", "FUNCTION LIST"],
-                &["FCALL f 0", "FUNCTION LIST withcode", "FUNCTION FLUSH"],
+                &["+status"],
+                &["FUNCTION LIST"],
+                &["FUNCTION LIST withcode", "PING"],
             ),
+            (&["-all", "+set"], &["ONCE t SET k v"], &["SESSION OPEN"]),
+            (
+                &["+raft|backup", "-select"],
+                &["RAFT BACKUP", "INFO", "STATUS", "CLUSTER NODES", "PING"],
+                &["SELECT 1", "GET k", "RAFT STATUS", "CLIENT LIST"],
+            ),
+            (&["+raft|backup", "-raft"], &[], &["INFO"]),
             (
                 &["+all", "-@dangerous"],
                 &["DEL k"],
-                &["FLUSHALL", "DELPREFIX k", "CLIENT LIST", "RAFT REMOVE 2"],
+                &[
+                    "FLUSHALL",
+                    "DELPREFIX k",
+                    "CLIENT LIST",
+                    "RAFT REMOVE 2",
+                    "INFO",
+                    "PREFIX k",
+                    "RANGE a b",
+                    "FEED",
+                    "LEASE INFO 1",
+                ],
             ),
             (
                 &["+all", "-write"],
-                &["GET k", "RAFT STATUS", "CLIENT LIST"],
+                &["GET k", "RAFT STATUS", "CLIENT LIST", "EVAL x 0"],
                 &["SET k v"],
             ),
-            (&["+all", "-all"], &["PING", "QUIT"], &["GET k"]),
+            (&["+all", "-all"], &["QUIT"], &["GET k", "PING"]),
             (
                 &["+admin"],
                 &["CONFIG GET x", "ACL LIST", "CLIENT KILL a:1", "RAFT REMOVE 2"],
@@ -439,8 +476,8 @@ mod tests {
             ),
             (
                 &["+connection", "+config"],
-                &["CONFIG GET x"],
-                &["ACL USERS", "CLIENT LIST", "SAVE"],
+                &["CONFIG GET x", "CLIENT LIST"],
+                &["ACL USERS", "SAVE"],
             ),
         ] {
             let permissions = permissions(rules, &["*"]);
@@ -458,7 +495,10 @@ mod tests {
         let none = permissions(&[], &[]);
         let said = "NOPERM User app has no permissions to run the 'incr' command";
         assert_eq!(check(&none, "ONCE t INCR k"), said);
-        assert!(check(&none, "CLIENT LIST").ends_with("run the 'client|list' command"));
+        assert!(
+            check(&permissions(&["+client|id"], &[]), "CLIENT LIST")
+                .ends_with("run the 'client|list' command")
+        );
     }
 
     #[test]
@@ -475,7 +515,6 @@ mod tests {
         let read_only = Permissions::new("app", &read_only);
         for line in [
             "RAFT FENCE 0-16383",
-            "SCRIPT FLUSH",
             "FUNCTION FLUSH",
             "ACL DELUSER u",
             "FLUSHALL",

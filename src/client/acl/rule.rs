@@ -1,26 +1,28 @@
 //! Command rules, such as `+@read` and `-config|set`, and which commands a list of them allows.
 //!
-//! The last rule that applies to a command wins. Without one, a command is denied unless it is *open*: it neither
-//! accesses keys nor is for operators. Release 0.1.2 could not deny an open command, and its rules keep their meaning.
-//! So only its name and `-@connection` deny one, and `+client` does not allow `CLIENT KILL`.
+//! Rules mean what they do in Redis: the last one that applies to a command wins, and without one it is denied. Only
+//! raftline's own commands add to that:
 //!
-//! Rules from a file of Redis have none of these exceptions: see [`allows_in_redis`].
+//! - `ONCE` and `SEQ` are denied only by name, because the wrapped command is checked too.
+//! - Some are denied together with a command or category of Redis, as `DELPREFIX` is with `DEL`.
+//! - A rule that allows `RAFT` or a subcommand by name also allows the [basic](is_basic) commands, with which the tools
+//!   find and check the nodes. So `+raft|backup` is enough for a backup.
+//! - Such a rule, or `+status`, also allows `FUNCTION LIST` without the code, for monitoring.
 
 use std::fmt;
 
-use crate::client::commands::categories::{self, categories};
-use crate::client::commands::{self, CommandId, Entry, absent, flag};
+use crate::client::commands::{self, CommandId, Entry, absent, categories, flag};
 
 /// `+read`, `+@read`, `-flushall`, `-config|set`: whether these commands are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
-    allows: bool,
-    target: RuleTarget,
+    pub(super) allows: bool,
+    pub(super) target: RuleTarget,
 }
 
 /// The commands to which a rule applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RuleTarget {
+pub(super) enum RuleTarget {
     All,
     Category(&'static str),
     Command(CommandId),
@@ -40,23 +42,13 @@ impl Rule {
         let bare = name.strip_prefix('@').unwrap_or(name);
         let target = match categories::names().find(|category| bare.eq_ignore_ascii_case(category)) {
             None if bare.eq_ignore_ascii_case("all") => RuleTarget::All,
-            // `+set` is the command, and only `+@set` the category.
-            Some(category) if !name.eq_ignore_ascii_case("set") => RuleTarget::Category(category),
+            // Without `@`, these two are commands of Redis.
+            Some(category) if bare != name || !matches!(category, "set" | "pubsub") => {
+                RuleTarget::Category(category)
+            }
             _ => RuleTarget::command(name).or_else(|| absent::name(name).map(RuleTarget::Absent))?,
         };
         Some(Rule { allows, target })
-    }
-
-    /// Whether release 0.1.2 rejects it. Such a node would skip it in a stored user, and so might grant more.
-    pub(super) fn needs_level_4(self) -> bool {
-        match self.target {
-            RuleTarget::All => false,
-            RuleTarget::Category(name) => !self.allows && name == "connection",
-            RuleTarget::Command(id) => {
-                !self.allows && commands::at(id).map(Entry::command).is_some_and(is_open)
-            }
-            RuleTarget::Subcommand(..) | RuleTarget::Absent(_) => true,
-        }
     }
 
     /// Whether it has the name of this subcommand.
@@ -66,25 +58,30 @@ impl Rule {
     }
 
     /// Whether it has the name of this command or subcommand.
-    fn names(self, entry: Entry) -> bool {
+    pub(super) fn names(self, entry: Entry) -> bool {
         matches!(self.target, RuleTarget::Command(id) if name_of(id) == entry.spec.name)
             || self.names_subcommand(entry)
     }
 
+    /// Whether it denies a command or category with which this command is denied.
+    pub(super) fn denies_related(self, entry: Entry) -> bool {
+        let is_target = |other: &&str| match self.target {
+            RuleTarget::Category(name) => other.strip_prefix('@') == Some(name),
+            RuleTarget::Command(id) => name_of(id) == *other,
+            _ => false,
+        };
+        !self.allows && entry.own().denied_with.iter().any(is_target)
+    }
+
     fn applies_to(self, entry: Entry) -> bool {
-        let is_in = |name| categories(entry).any(|own| own == name);
-        // What allows an open command does not allow its administrative subcommands.
-        let is_withheld = self.allows && entry.has(flag::ADMIN) && is_open(Entry::command(entry.spec));
-        match self.target {
-            RuleTarget::All => self.allows || !is_open(entry),
-            RuleTarget::Category(name @ "connection") => is_in(name) && !is_withheld,
-            RuleTarget::Category(name) if !self.allows && is_denied_with(entry, name) => true,
-            RuleTarget::Category(name) => is_in(name) && (self.allows || !is_open(entry)),
-            RuleTarget::Command(_) if self.names(entry) => !is_withheld,
-            RuleTarget::Command(id) => !self.allows && entry.spec.denied_with.contains(&name_of(id)),
-            RuleTarget::Subcommand(..) => self.names(entry),
-            RuleTarget::Absent(_) => false,
-        }
+        let covers = match self.target {
+            RuleTarget::All => true,
+            RuleTarget::Category(name) => categories::is_in(entry, name),
+            _ => false,
+        };
+        covers && (self.allows || entry.spec.wraps.is_none())
+            || self.names(entry)
+            || self.denies_related(entry)
     }
 }
 
@@ -119,54 +116,70 @@ impl fmt::Display for Rule {
 
 /// Whether these rules allow a command or subcommand.
 pub(super) fn allows(rules: &[Rule], entry: Entry) -> bool {
-    // Clients need discovery to connect, so only a rule with the command's name denies it.
-    let is_discovery = entry.spec.group == "cluster"
-        && !entry.has(flag::READ)
-        && !rules.iter().any(|rule| rule.names(entry));
-    let last = rules.iter().rev().find(|rule| rule.applies_to(entry));
     // As in Redis, what works before `AUTH` cannot be denied.
-    entry.has(flag::NO_AUTH) || is_discovery || last.map_or(is_open(entry), |rule| rule.allows)
-}
-
-/// Like [`allows`], with Redis's categories and without open commands, apart from the wrappers.
-pub(super) fn allows_in_redis(rules: &[Rule], entry: Entry) -> bool {
-    let is_wrapper = entry.spec.wraps.is_some();
-    let last = rules.iter().rev().find(|rule| match rule.target {
-        RuleTarget::Category(name) => {
-            categories::is_in_redis_category(entry, name) || !rule.allows && is_denied_with(entry, name)
+    entry.has(flag::NO_AUTH)
+        || match deciding(rules, entry) {
+            Some(rule) if rule.allows || rule.target != RuleTarget::All => rule.allows,
+            _ => entry.spec.wraps.is_some() || is_basic(entry) && allows_by_name(rules, "RAFT"),
         }
-        RuleTarget::All => true,
-        _ => rule.names(entry) || rule.applies_to(entry),
-    });
-    entry.has(flag::NO_AUTH) || last.map_or(is_wrapper, |rule| rule.allows)
 }
 
-/// Whether these rules deny by name a command that is not in the command table.
-pub(super) fn denies_absent(rules: &[Rule], name: &str) -> bool {
-    let last = rules.iter().rev().find(|rule| match rule.target {
-        RuleTarget::Absent(own) => own.eq_ignore_ascii_case(name),
-        target => target == RuleTarget::All,
-    });
-    last.is_some_and(|rule| !rule.allows && rule.target != RuleTarget::All)
+/// Whether these rules allow `FUNCTION LIST` without the code.
+pub(super) fn lists_functions(rules: &[Rule]) -> bool {
+    function_list().is_some_and(|entry| {
+        allows(rules, entry)
+            || !rules.iter().any(|rule| rule.names_subcommand(entry))
+                && (allows_by_name(rules, "RAFT") || allows_by_name(rules, "STATUS"))
+    })
 }
 
-fn is_denied_with(entry: Entry, category: &str) -> bool {
-    let mut others = entry.own().denied_with.iter();
-    others.any(|other| other.strip_prefix('@') == Some(category))
+pub(super) fn function_list() -> Option<Entry> {
+    Entry::find(b"function|list")
 }
 
-/// `ONCE` and `SEQ` are open, because the wrapped command is checked too.
-fn is_open(entry: Entry) -> bool {
-    !entry.has(flag::READ | flag::WRITE | flag::ADMIN) || entry.spec.wraps.is_some()
+/// Whether these rules allow or deny `SYNC` by name. It is not in the command table, so no category has it.
+pub(super) fn names_sync(rules: &[Rule]) -> Option<bool> {
+    let mut since_reset = rules
+        .iter()
+        .rev()
+        .take_while(|rule| rule.target != RuleTarget::All);
+    since_reset
+        .find(|rule| rule.target == RuleTarget::Absent("SYNC"))
+        .map(|rule| rule.allows)
 }
 
-fn name_of(id: CommandId) -> &'static str {
+fn deciding(rules: &[Rule], entry: Entry) -> Option<Rule> {
+    rules.iter().rev().copied().find(|rule| rule.applies_to(entry))
+}
+
+/// Whether a rule with its name allows this command, or one of its subcommands.
+fn allows_by_name(rules: &[Rule], command: &str) -> bool {
+    let mut family = commands::find(command.as_bytes())
+        .into_iter()
+        .flat_map(Entry::family);
+    family.any(|entry| {
+        !entry.needs_subcommand()
+            && deciding(rules, entry).is_some_and(|rule| rule.allows && rule.names(entry))
+    })
+}
+
+/// Whether it describes the members, or neither accesses keys nor is for operators.
+fn is_basic(entry: Entry) -> bool {
+    is_discovery(entry) || !entry.has(flag::READ | flag::WRITE | flag::ADMIN)
+}
+
+pub(super) fn is_discovery(entry: Entry) -> bool {
+    entry.spec.group == "cluster" && !entry.has(flag::READ)
+}
+
+pub(super) fn name_of(id: CommandId) -> &'static str {
     commands::at(id).map_or("", |spec| spec.name)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::acl::level8;
 
     #[test]
     fn valid_rules_are_parsed_and_invalid_ones_rejected() {
@@ -177,6 +190,7 @@ mod tests {
             ("+read", "+@read", false),
             ("+@read", "+@read", false),
             ("-ALL", "-@all", false),
+            ("+PubSub", "+pubsub", false),
             ("+Get", "+get", false),
             ("+ping", "+ping", false),
             ("-flushall", "-flushall", false),
@@ -191,7 +205,10 @@ mod tests {
             ("-config|REWRITE", "-config|rewrite", true),
         ] {
             let rule = Rule::parse(text).unwrap();
-            assert_eq!((&*rule.to_string(), rule.needs_level_4()), (shown, needs_level_4));
+            assert_eq!(
+                (&*rule.to_string(), level8::needs_level_4(rule)),
+                (shown, needs_level_4)
+            );
         }
         for text in [
             "",

@@ -24,7 +24,8 @@ const COMMANDS: &[CommandInfo] = &[
 ];
 
 /// The other commands and subcommands of Redis and Valkey that an ACL rule may name.
-const OTHERS: &str = "acl|load client|capa client|import-source client|pause clusterscan cluster|addslots \
+const OTHERS: &str = "acl|load backup hotkeys sflush trimslots \
+    client|capa client|import-source client|pause clusterscan cluster|addslots \
     cluster|addslotsrange cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports \
     cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslot \
     cluster|flushslots cluster|forget cluster|getslotmigrations cluster|links cluster|meet \

@@ -259,7 +259,7 @@ impl Action {
         Action::Operate(operation.into())
     }
 
-    pub(super) fn page(page: Page) -> Action {
+    pub(in crate::client) fn page(page: Page) -> Action {
         Action::Local(Local::Page(page))
     }
 

@@ -7,6 +7,7 @@ use crate::kv::{Error, Reply};
 
 type Includes = fn(Entry) -> bool;
 
+/// The members by the flags and the group of their declarations. [`exception`] overrides this.
 const CATEGORIES: [(&str, Includes); 21] = [
     ("read", |entry| entry.has(READ)),
     ("write", |entry| entry.has(WRITE)),
@@ -45,32 +46,52 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 
 /// The categories that a command or subcommand belongs to.
 pub(crate) fn categories(entry: Entry) -> impl Iterator<Item = &'static str> {
-    CATEGORIES
-        .iter()
-        .filter(move |(_, includes)| includes(entry))
-        .map(|(name, _)| *name)
+    names().filter(move |name| is_in(entry, name))
 }
 
-/// Whether Redis has it in this category. Released rules depend on the differences, so [`categories`] keeps them.
-pub(crate) fn is_in_redis_category(entry: Entry, category: &str) -> bool {
-    let group = entry.spec.group;
-    match (category, entry.spec.name) {
-        ("write", "FUNCTION") => matches!(entry.own().name, "LOAD" | "DELETE" | "FLUSH" | "RESTORE"),
-        ("read", "MEMORY") => entry.own().name == "USAGE",
-        ("read" | "write", _)
-            if matches!(group, "scripting" | "transactions" | "cluster") || entry.has(PUBSUB) =>
-        {
-            false
-        }
-        ("dangerous" | "slow", "INFO")
-        | ("admin" | "dangerous", "ROLE")
-        | ("fast", "BZPOPMIN" | "BZPOPMAX")
-        | ("blocking", "WAIT" | "WAITAOF")
-        | ("read", "LOLWUT") => true,
-        ("fast", "INFO") | ("slow", "BZPOPMIN" | "BZPOPMAX") | ("admin" | "dangerous", "CLUSTER") => false,
-        ("admin" | "dangerous", "ACL") if entry.own().name == "SAVE" => true,
-        _ => categories(entry).any(|own| own == category),
+pub(crate) fn is_in(entry: Entry, category: &str) -> bool {
+    exception(entry, category).unwrap_or_else(|| is_declared_in(entry, category))
+}
+
+pub(crate) fn is_declared_in(entry: Entry, category: &str) -> bool {
+    let found = CATEGORIES.iter().find(|(name, _)| *name == category);
+    found.is_some_and(|(_, includes)| includes(entry))
+}
+
+/// Where the category does not follow from the flags, which say how a node runs the command.
+fn exception(entry: Entry, category: &str) -> Option<bool> {
+    if entry.needs_subcommand() {
+        return Some(category == "slow");
     }
+    let has_no_data = matches!(
+        entry.spec.group,
+        "scripting" | "pubsub" | "transactions" | "cluster"
+    );
+    Some(match (category, entry.spec.name, entry.own().name) {
+        ("write", "FUNCTION", "LOAD" | "DELETE" | "FLUSH" | "RESTORE")
+        | ("read", "MEMORY", "USAGE")
+        | ("read", "LOLWUT", _)
+        | ("admin" | "dangerous", "ROLE", _)
+        | ("admin" | "dangerous", "ACL", "SAVE")
+        | ("admin" | "dangerous", "CLIENT", "NO-EVICT" | "UNPAUSE")
+        | ("admin" | "dangerous", "CLUSTER", "REPLICAS" | "SLAVES")
+        | ("dangerous" | "slow", "INFO", _)
+        | ("fast", "BZPOPMIN" | "BZPOPMAX", _)
+        | ("blocking", "WAIT" | "WAITAOF", _)
+        // Our commands that list keys or read the past.
+        | ("dangerous", "PREFIX" | "RANGE" | "FEED", _)
+        | ("dangerous", "LEASE", "INFO") => true,
+        ("read" | "write", ..) if has_no_data => false,
+        ("read", "MEMORY", _)
+        | ("read" | "write", "XGROUP" | "XINFO" | "OBJECT", "HELP")
+        | ("pubsub", "PUBSUB", "HELP")
+        | ("admin" | "dangerous", "CONFIG" | "SLOWLOG" | "LATENCY" | "MODULE", "HELP")
+        // Applications need `SENTINEL` here, whereas Redis's Sentinels have users of their own.
+        | ("admin" | "dangerous", "CLUSTER" | "SENTINEL", _)
+        | ("fast", "INFO", _)
+        | ("slow", "BZPOPMIN" | "BZPOPMAX", _) => false,
+        _ => return None,
+    })
 }
 
 /// `ACL CAT`: all categories, or the commands of one.
@@ -78,12 +99,11 @@ pub(super) fn list(name: Option<&str>) -> Result<Reply, Error> {
     let Some(name) = name else {
         return Ok(strings(names()));
     };
-    let Some((_, includes)) = CATEGORIES.iter().find(|(known, _)| *known == name) else {
+    if names().all(|known| known != name) {
         return Err(err(format!("Unknown category '{name}'")));
-    };
-    // A command stands for its subcommands.
-    let is_listed =
-        |entry: &Entry| includes(*entry) && (entry.sub.is_none() || !includes(Entry::command(entry.spec)));
-    let members = specs().flat_map(Entry::family).filter(is_listed);
+    }
+    let members = specs()
+        .flat_map(Entry::family)
+        .filter(|entry| is_in(*entry, name));
     Ok(strings(members.map(Entry::name)))
 }

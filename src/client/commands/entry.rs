@@ -46,6 +46,11 @@ impl Entry {
         self.sub.unwrap_or(self.spec)
     }
 
+    /// Whether it is a command such as `CLIENT`, which only fails without a subcommand.
+    pub(crate) fn needs_subcommand(self) -> bool {
+        !self.own().subcommands.is_empty() && self.spec.arity != -1
+    }
+
     /// In lower case, as in `client|id`.
     pub(crate) fn name(self) -> String {
         match self.sub {

@@ -10,6 +10,7 @@ use super::{Action, Args, CommandSpec, err, spec};
 
 pub(super) const SPECS: &[CommandSpec] = &[
     spec("FEED", -1, READ, &[])
+        .denied_with(&["@read"])
         .syntax("[PREFIX p] [FROM revision]")
         .summary(
             "returns +OK, then streams events: revision, set|change|del|expire|mark, key, value; FROM \

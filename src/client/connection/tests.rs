@@ -663,7 +663,22 @@ fn users() -> Vec<User> {
         commands: rules.iter().map(|rule| Rule::parse(rule).unwrap()).collect(),
     };
     vec![
-        user("app", b"secret", "app/*", &["+read", "+write"]),
+        user(
+            "app",
+            b"secret",
+            "app/*",
+            &[
+                "+read",
+                "+write",
+                "+connection",
+                "-admin",
+                "+transaction",
+                "+scripting",
+                "+@pubsub",
+                "+feed",
+                "+acl|whoami",
+            ],
+        ),
         user("default", b"root", "*", &["+all"]),
     ]
 }

@@ -50,6 +50,14 @@ const NOT_BY_DEFAULT: [&str; 2] = ["commandstats", STAGES];
 /// Omitted even from `INFO all`, whose callers expect Redis's sections.
 const STAGES: &str = "stages";
 
+/// The request with which raftline's own tools identify the cluster on each connection. They handle every error code,
+/// and need it to know that a write was not executed.
+pub(crate) const TOOL_HANDSHAKE: &[u8] =
+    b"*4\r\n$4\r\nINFO\r\n$11\r\npersistence\r\n$11\r\nreplication\r\n$4\r\nraft\r\n";
+
+/// Stands for the fields that the tools read from that reply. A user who may not run INFO gets only those.
+pub(crate) const IDENTITY: &str = "identity";
+
 /// Renders the default sections, all of them, or those requested by lowercase name.
 pub(crate) fn info(
     requested: &[String],
@@ -58,6 +66,12 @@ pub(crate) fn info(
     persona: Persona,
     db: DbIndex,
 ) -> Vec<String> {
+    if requested == [IDENTITY] {
+        let fields = ["master_replid:", "raft_cluster:", "raft_slots:"];
+        let mut lines = [replication(status, service, persona), raft(status, service)].concat();
+        lines.retain(|line| fields.iter().any(|field| line.starts_with(field)));
+        return lines;
+    }
     let is_requested = |name: &str| {
         let by_default = !NOT_BY_DEFAULT.contains(&name);
         requested.is_empty() && by_default
@@ -154,9 +168,12 @@ fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
         true => (status.bytes, "data"),
         false => (service.node.cache_counts().memory_bytes, "memory"),
     };
-    // They expect `OOM` at 100%, so without a setting, it is what the data can reach within the resident limits.
+    // They expect `OOM` at 100%, so it is at most what the data can reach within the resident limits.
     let limit = match (max.bytes, resources.headroom_bytes) {
         (0, Some(headroom_bytes)) => used.saturating_add(headroom_bytes).max(1),
+        (bytes, Some(headroom_bytes)) if max.counts_memory => {
+            used.saturating_add(headroom_bytes).clamp(1, bytes)
+        }
         (bytes, _) => bytes,
     };
     let mut section = vec![

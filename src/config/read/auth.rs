@@ -8,22 +8,31 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 
-use super::{DAY, MIB, each, elements, span, string_if};
+use super::{DAY, MIB, each, elements, flag, span, string_if};
 use crate::base::text::to_utf8;
-use crate::client::{DEFAULT_USER, PasswordHash, Rule, User};
+use crate::client::{DEFAULT_USER, PasswordHash, Rule, User, changed_rights};
 use crate::config::Extensions;
 use crate::config::extensions::LOGIN_TIMEOUT;
 use crate::config::secret::{read_file, read_passwords};
 use crate::config::source::{Item, Source, Table};
 use crate::kv::{DATABASES_MAX, DbIndex};
 
-const KEYS: [&str; 4] = ["users", "users_file", "password_file", "login_timeout"];
+const KEYS: [&str; 5] = [
+    "users",
+    "users_file",
+    "password_file",
+    "login_timeout",
+    "rules_reviewed",
+];
 const USERS: &str = "a list of { name, password_hash, keys, commands }";
 
 /// Enough for over 10,000 users.
 const USERS_FILE_MAX_BYTES: u64 = 4 * MIB;
 /// A wrong password is tried against each hash of its user.
 const HASHES_MAX: usize = 8;
+
+/// Starts each warning about a user.
+const WARNING: &str = "auth: ";
 
 /// Where the users come from, so that their files can be read again without the configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -32,6 +41,8 @@ pub(crate) struct UserSources {
     listed: Vec<User>,
     password_file: Option<PathBuf>,
     users_file: Option<PathBuf>,
+    /// `auth.rules_reviewed`.
+    are_rules_reviewed: bool,
 }
 
 impl UserSources {
@@ -63,7 +74,20 @@ impl UserSources {
         if let Some(path) = &self.users_file {
             found.add_file(path, extensions).context("auth.users_file")?;
         }
+        self.warn(&found.users, &mut extensions.warnings);
         Ok(found.users)
+    }
+
+    /// Replaces the warnings about users whose rules had another meaning in earlier releases.
+    fn warn(&self, users: &[User], warnings: &mut Vec<String>) {
+        warnings.retain(|text| !text.starts_with(WARNING));
+        if !self.are_rules_reviewed {
+            warnings.extend(
+                changed_rights(users)
+                    .iter()
+                    .map(|text| format!("{WARNING}{text}")),
+            );
+        }
     }
 }
 
@@ -117,7 +141,11 @@ pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) 
         listed,
         password_file,
         users_file,
+        are_rules_reviewed: flag(source, table, "rules_reviewed", false),
     };
+    extensions
+        .user_sources
+        .warn(&found.users, &mut extensions.warnings);
     Some(found.users)
 }
 

@@ -24,7 +24,6 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("deletes every key of the current database")
             .parser(|args| flush(args, FlushAll {}.into())),
         spec("SWAPDB", 3, WRITE | FAST | DANGEROUS, &[])
-            .denied_with(&["FLUSHDB", "FLUSHALL"])
             .syntax("index1 index2")
             .summary("exchanges the keys of two databases")
             .parser(swap),

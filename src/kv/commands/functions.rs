@@ -36,7 +36,6 @@ impl<A: Parsed> CommandSpec<A> {
             WRITE | NO_SCRIPT | OPTIONAL_KEYS,
             &[Key::Modify.counted(2)],
         )
-        .denied_with(&["EVAL"])
         .syntax("function numkeys [key …] [arg …]")
         .summary("calls a function of a loaded library atomically and returns its result")
         .parser(|args| call(args, ScriptAction::Eval)),
@@ -46,12 +45,10 @@ impl<A: Parsed> CommandSpec<A> {
             READ | NO_SCRIPT | OPTIONAL_KEYS,
             &[Key::Read.counted(2)],
         )
-        .denied_with(&["EVAL_RO"])
         .syntax("function numkeys [key …] [arg …]")
         .summary("like FCALL, for a function with the flag no-writes")
         .parser(|args| call(args, ScriptAction::EvalReadOnly)),
         spec("FUNCTION", -2, WRITE | NO_SCRIPT, &[])
-            .denied_with(&["EVAL", "SCRIPT"])
             .syntax("LOAD|DELETE|FLUSH|LIST|STATS|KILL|DUMP|RESTORE|HELP …")
             .summary("manages the cluster's libraries of Lua functions")
             .subcommands(Self::FUNCTION_SUBCOMMANDS),

@@ -37,7 +37,7 @@ pub(crate) struct CommandInfo {
     /// The position of the command that this one wraps.
     pub(crate) wraps: Option<usize>,
     /// An ACL rule that denies one of these commands or `@categories` also denies this one, but the opposite rule does
-    /// not allow it. Otherwise a rule that is older than this command would gain a way to delete keys or to run Lua.
+    /// not allow it. Only for our own commands, which a rule that was written for Redis would otherwise leave open.
     pub(crate) denied_with: &'static [&'static str],
     /// `None` if a Cluster client sends it to one node.
     pub(crate) routing: Option<(Fanout, Aggregation)>,

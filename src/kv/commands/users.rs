@@ -85,7 +85,7 @@ impl WriteOp for DeleteUsers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{FeatureLevel, LogEntry, Restore, Store, Write};
+    use crate::kv::{Control, FeatureLevel, LogEntry, Restore, Store, Write};
 
     fn run(store: &mut Store, mutation: impl Into<Mutation>) -> Reply {
         let entry = LogEntry::Write(Write::new(mutation.into(), None)).encode(0);
@@ -161,6 +161,53 @@ mod tests {
         assert_eq!(run(&mut old, change()), Reply::Ok);
         assert_eq!(run(&mut new, SetUserV4 { change: change() }), Reply::Ok);
         assert_eq!(old.hash(), new.hash());
+    }
+
+    #[test]
+    fn a_user_records_which_rules_were_set_below_level_9() {
+        let change = |name, rules: &'static str| {
+            set(
+                name,
+                rules
+                    .split_whitespace()
+                    .map(|rule| UserRule::Command(rule.into())),
+            )
+        };
+        let mut store = Store::at_level(FeatureLevel::V8);
+        for (name, rules) in [
+            ("kept", "+get"),
+            ("changed", "+@read -get"),
+            ("empty", ""),
+            ("reset", "+get"),
+        ] {
+            run(&mut store, change(name, rules));
+        }
+        assert_eq!(
+            store.users().get(b"changed").unwrap().commands,
+            ["+@read", "-get"]
+        );
+        store.apply_control(store.applied() + 1, 0, &Control::RaiseLevel(FeatureLevel::V9));
+        for (name, rules, old, new) in [
+            ("kept", "", Some("+get"), ""),
+            (
+                "changed",
+                "-@read +set +@read",
+                Some("+@read -get"),
+                "+set +@read",
+            ),
+            ("empty", "+get", Some("-@all"), "+get"),
+            ("reset", "-@all +set", None, "+set"),
+            ("new", "", None, ""),
+        ] {
+            run(&mut store, change(name, rules));
+            let joined = |rules: &[Bytes]| String::from_utf8(rules.join(&b' ')).unwrap();
+            let (before, since) = store.users().get(name.as_bytes()).unwrap().commands_by_level();
+            assert_eq!(
+                (before.map(joined).as_deref(), &*joined(since)),
+                (old, new),
+                "{name}"
+            );
+        }
     }
 
     #[test]

@@ -15,9 +15,12 @@ use crate::base::limits::{PASSWORDS_MAX, USERS_MAX, USERS_MAX_BYTES};
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::{Field, enum_field, struct_field};
 use crate::kv::keyspace::hash_words;
-use crate::kv::{DbIndex, Malformed, Store};
+use crate::kv::{DbIndex, FeatureLevel, Malformed, Store};
 
 const ALL: &[u8] = b"*";
+
+/// Precedes the command rules that were set at feature level 9 or above, which have another meaning than earlier ones.
+pub(crate) const LEVEL_9_MARK: &str = "@level9";
 
 /// One step of a change to a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +58,7 @@ pub(crate) struct StoredUser {
     pub(crate) channels: Vec<Bytes>,
     /// An empty list allows all.
     pub(crate) databases: Vec<DbIndex>,
+    /// See [`StoredUser::commands_by_level`].
     pub(crate) commands: Vec<Bytes>,
 }
 
@@ -76,7 +80,23 @@ struct Row {
 }
 
 impl StoredUser {
-    pub(crate) fn apply(&mut self, rule: &UserRule) -> Result<(), &'static str> {
+    pub(crate) fn new(level: FeatureLevel) -> StoredUser {
+        StoredUser {
+            commands: Vec::from_iter((level >= FeatureLevel::V9).then(|| LEVEL_9_MARK.into())),
+            ..StoredUser::default()
+        }
+    }
+
+    /// The command rules from below level 9, unless the user was created or reset since, and those that follow them.
+    pub(crate) fn commands_by_level(&self) -> (Option<&[Bytes]>, &[Bytes]) {
+        let mut parts = self.commands.splitn(2, |rule| rule == LEVEL_9_MARK);
+        match (parts.next().unwrap_or_default(), parts.next()) {
+            ([], Some(new)) => (None, new),
+            (old, new) => (Some(old), new.unwrap_or_default()),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, rule: &UserRule, level: FeatureLevel) -> Result<(), &'static str> {
         match rule {
             UserRule::Enabled(is_enabled) => self.is_enabled = *is_enabled,
             UserRule::ResetPasswords(accepts_any) => {
@@ -102,17 +122,29 @@ impl StoredUser {
                 "the user has all channels, so another pattern has no effect: put 'resetchannels' before it",
             )?,
             UserRule::Databases(databases) => self.databases.clone_from(databases),
-            UserRule::Command(rule) => {
-                // A rule replaces those that it overrides, so that repeating a change does not grow the user.
-                let target = rule.get(1..);
-                self.commands
-                    .retain(|own| target != Some(b"@all") && own.get(1..) != target);
-                if rule != "-@all" {
-                    self.commands.push(rule.clone());
-                }
-            }
+            UserRule::Command(rule) => self.add_command(rule, level),
         }
         Ok(())
+    }
+
+    /// A rule replaces those of its level that it overrides, so that repeating a change does not grow the user.
+    fn add_command(&mut self, rule: &Bytes, level: FeatureLevel) {
+        let target = rule.get(1..);
+        if target == Some(b"@all") {
+            self.commands = StoredUser::new(level).commands;
+        } else if level >= FeatureLevel::V9 && self.commands.iter().all(|own| own != LEVEL_9_MARK) {
+            // An empty list of old rules allows some commands, so it must stay apart from no list.
+            if self.commands.is_empty() {
+                self.commands.push("-@all".into());
+            }
+            self.commands.push(LEVEL_9_MARK.into());
+        }
+        let mark = self.commands.iter().position(|own| own == LEVEL_9_MARK);
+        let same_level = mark.map_or(0, |at| at + 1)..;
+        (self.commands.extract_if(same_level, |own| own.get(1..) == target)).for_each(drop);
+        if rule != "-@all" {
+            self.commands.push(rule.clone());
+        }
     }
 
     fn check_bounds(&self, encoded_bytes: usize) -> Result<(), &'static str> {
@@ -120,7 +152,11 @@ impl StoredUser {
             Err("a user name must be 1 to 256 bytes long")
         } else if self.hashes.len() > PASSWORDS_MAX {
             Err("a user can have at most 32 passwords")
-        } else if self.keys.len() + self.channels.len() + self.commands.len() > USER_RULES_MAX {
+        } else if self.keys.len()
+            + self.channels.len()
+            + self.commands.iter().filter(|rule| *rule != LEVEL_9_MARK).count()
+            > USER_RULES_MAX
+        {
             Err("a user can have at most 2048 patterns and command rules")
         } else if encoded_bytes > USER_MAX_BYTES {
             Err("a user can take at most 64 KiB")
@@ -198,10 +234,10 @@ impl Store {
         let new = || StoredUser {
             name: name.clone(),
             created: self.applied,
-            ..StoredUser::default()
+            ..StoredUser::new(self.level())
         };
         let mut user = self.users.get(name).map_or_else(new, |own| (**own).clone());
-        rules.iter().try_for_each(|rule| user.apply(rule))?;
+        rules.iter().try_for_each(|rule| user.apply(rule, self.level()))?;
         let mut encoded = Vec::new();
         user.encode(&mut encoded);
         self.put_user(&encoded)

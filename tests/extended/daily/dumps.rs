@@ -135,6 +135,8 @@ fn a_dump_needs_the_rights_of_a_backup() {
         ("~* +@all -sync", false),
         ("~* -sync +@all -psync", true),
         ("~* +raft|backup", true),
+        ("~* +sync +replconf", true),
+        ("~app:* +sync +replconf", false),
     ] {
         put(&mut admin, &format!("ACL SETUSER tool reset on >pw {rules}"));
         match attempt(&["--user", "tool", "--pass", "pw"]) {

@@ -101,8 +101,8 @@ fn the_keys_of_a_slot_are_counted_and_listed() {
         await_reply(&shards[0], 1, &format!("CLUSTER {arguments}"), error);
     }
     for (rules, code) in [
-        ("~* +@read", None),
-        ("~* +@write", Some("NOPERM")),
+        ("~* +cluster", None),
+        ("~* +@read +cluster|slots", Some("NOPERM")),
         ("~1* +@all", Some("NOPERM")),
     ] {
         let mut user = shards[0].client(1);

@@ -81,10 +81,10 @@ fn a_restarted_node_has_the_replies_and_messages_of_its_log() {
     );
     let mut direct = cluster.client(1);
     expect(&mut direct, "AUTH root", Reply::ok());
-    // Without ROLE, the proxy knows only the way through the relay.
+    // Without ROLE and CLUSTER, the proxy knows only the way through the relay.
     expect(
         &mut direct,
-        "ACL SETUSER app on >secret ~* &* +@all -role",
+        "ACL SETUSER app on >secret ~* &* +@all -role -cluster",
         Reply::ok(),
     );
     let network = Proxy::for_any_protocol(&[(1, relay, cluster.client_address(1))]);

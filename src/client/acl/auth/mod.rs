@@ -17,6 +17,7 @@ use crate::kv::{self, Argv, Code, DbIndex, Error, Store, StoredUser, StoredUsers
 use crate::node::Delivery;
 
 use super::key_patterns;
+use super::migration::Migration;
 use super::password::PasswordHash;
 use super::permissions::{Permissions, Rights};
 use super::rule::Rule;
@@ -24,7 +25,10 @@ use super::verifier::{self, Verifier};
 use crate::base::lock;
 use crate::client::commands::login::{DEFAULT_USER, Login, Password};
 use crate::client::commands::tracking::TrackingAction;
-use crate::client::commands::{self, Action, CommandId, ConnectionAction, TransactionAction, err, flag};
+use crate::client::commands::{
+    self, Action, CommandId, ConnectionAction, Page, TransactionAction, err, flag,
+};
+use crate::client::introspection::info::{IDENTITY, TOOL_HANDSHAKE};
 pub(crate) use requirepass::PasswordPolicy;
 
 /// A configured user.
@@ -137,11 +141,7 @@ impl Users {
             let limits = limits.get(&user.name).cloned().unwrap_or_default();
             let before = before.iter().find(|account| account.name == user.name);
             if let Some(declared) = limits.declared {
-                let rights = Rights {
-                    is_from_redis: true,
-                    ..rights_of(&declared)
-                };
-                let mut account = self.compile(user.name, rights, hashes_of(&declared), before);
+                let mut account = self.compile(user.name, rights_of(&declared), hashes_of(&declared), before);
                 account.declared = Some(declared);
                 return Arc::new(account);
             }
@@ -151,7 +151,6 @@ impl Users {
                 channels: limits.channels,
                 databases: limits.databases,
                 commands: user.commands,
-                is_from_redis: false,
             };
             let hashes = [user.password].into_iter().chain(limits.more_passwords);
             Arc::new(self.compile(user.name, rights, hashes, before))
@@ -356,19 +355,13 @@ fn hashes_of(user: &StoredUser) -> impl Iterator<Item = PasswordHash> {
 }
 
 fn rights_of(user: &StoredUser) -> Rights {
-    // A later release may know more. Its commands do not exist here, but a category that it denies may cover any.
-    let rule = |rule: &Bytes| match Rule::parse(&text(rule)) {
-        None if rule.starts_with(b"-@") => Rule::parse("-@all"),
-        parsed => parsed,
-    };
     let (keys, partial_keys) = key_patterns::split(&user.keys);
     Rights {
         keys,
         partial_keys,
         channels: Some(user.channels.iter().map(text).collect()),
         databases: (!user.databases.is_empty()).then(|| user.databases.iter().copied().collect()),
-        commands: user.commands.iter().filter_map(rule).collect(),
-        is_from_redis: false,
+        commands: Migration::default().rules_of(user),
     }
 }
 
@@ -493,8 +486,14 @@ impl Access {
             Identity::Suspended(_) if !only_sets_state(id, argv) => Err(suspended()),
             Identity::Known(account, _) | Identity::Suspended(account) => {
                 let action = parse()?;
-                account.permissions.check(id, argv, &action)?;
-                Ok(action)
+                match account.permissions.check(id, argv, &action) {
+                    Ok(()) => Ok(action),
+                    // Otherwise a tool would take a shard for a whole cluster, or fail over to another cluster.
+                    Err(_) if argv.text == TOOL_HANDSHAKE => {
+                        Ok(Action::page(Page::Info(vec![IDENTITY.into()])))
+                    }
+                    Err(error) => Err(error),
+                }
             }
         }
     }
@@ -537,10 +536,12 @@ impl Access {
         self.identity = self.users.initial_identity();
     }
 
-    /// Whether the user may run `ROLE`, which shows the members' addresses.
+    /// Whether the user may run a command that shows the members' addresses.
     pub(crate) fn may_see_members(&self) -> bool {
-        let argv = Argv::from_iter([Bytes::from("ROLE")]);
-        self.parse(commands::lookup_request(&argv), &argv).is_ok()
+        [&["ROLE"][..], &["CLUSTER", "NODES"]].into_iter().any(|request| {
+            let argv = Argv::from_iter(request.iter().copied().map(Bytes::from));
+            self.parse(commands::lookup_request(&argv), &argv).is_ok()
+        })
     }
 
     pub(crate) fn needs_auth(&self) -> bool {
@@ -560,6 +561,12 @@ impl Access {
     /// `None` without `[auth]`, and before AUTH.
     pub(crate) fn permissions(&self) -> Option<&Permissions> {
         self.account().map(|account| &*account.permissions)
+    }
+
+    /// Like [`Access::permissions`], but `None` for a suspended user too.
+    pub(crate) fn current_permissions(&self) -> Option<&Permissions> {
+        self.permissions()
+            .filter(|_| matches!(self.identity, Identity::Known(..)))
     }
 
     /// Whether the user may see a message. Fails if the user may no longer hold the subscription.

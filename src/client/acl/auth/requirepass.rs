@@ -10,7 +10,7 @@ use super::{Account, Users, hashes_of, rights_of};
 use crate::base::lock;
 use crate::client::acl::password::sha256_hex;
 use crate::client::commands::login::DEFAULT_USER;
-use crate::kv::StoredUser;
+use crate::kv::{LEVEL_9_MARK, StoredUser};
 
 /// What CONFIG SET may do with the password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,7 +70,7 @@ fn unrestricted() -> StoredUser {
         is_enabled: true,
         keys: vec![Bytes::from("*")],
         channels: vec![Bytes::from("*")],
-        commands: vec![Bytes::from("+@all")],
+        commands: [LEVEL_9_MARK, "+@all"].map(Bytes::from).into(),
         ..StoredUser::default()
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::client::commands::administration::{Administration, UserChange};
 use crate::client::commands::{Action, Local};
-use crate::client::connection::state::{Context, HANDSHAKE_MAX, Probe, TOOL_HANDSHAKE};
+use crate::client::connection::state::{Context, HANDSHAKE_MAX, Probe};
+use crate::client::introspection::info::TOOL_HANDSHAKE;
 use crate::client::service::audit;
 use crate::kv::{Argv, Error};
 

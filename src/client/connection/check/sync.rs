@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use crate::client::acl::permissions::Permissions;
 use crate::client::commands::{self, Action, BackupKind, ConnectionAction, DumpOptions, ViewRead};
 use crate::client::connection::state::Context;
 use crate::kv::{Argv, Code, Error};
@@ -22,9 +23,9 @@ pub(super) fn screen(cx: &Context<'_>, action: &mut Result<Action, Error>, argv:
     if is("SYNC") && argv.len() == 1 && cx.session.dump_options.allow_dump() {
         let backup = Argv::from_iter(["RAFT", "BACKUP"].map(Bytes::from));
         let access = cx.session.access();
-        let permitted = access
-            .parse(commands::lookup_request(&backup), &backup)
-            .and_then(|_| access.permissions().map_or(Ok(()), |own| own.check_sync()));
+        let by_name = access.current_permissions().and_then(Permissions::check_sync);
+        let permitted =
+            by_name.unwrap_or_else(|| access.parse(commands::lookup_request(&backup), &backup).map(drop));
         *action = permitted.map(|()| Action::View(Box::new(ViewRead::Backup(BackupKind::Dump))));
     } else if is("REPLCONF")
         && let Some(options) = announced(argv)

@@ -3,11 +3,6 @@
 /// The maximum number of requests in a handshake.
 pub(crate) const HANDSHAKE_MAX: u64 = 10;
 
-/// The request with which raftline's own tools identify the cluster on each connection. They handle every error code,
-/// and need it to know that a write was not executed.
-pub(crate) const TOOL_HANDSHAKE: &[u8] =
-    b"*4\r\n$4\r\nINFO\r\n$11\r\npersistence\r\n$11\r\nreplication\r\n$4\r\nraft\r\n";
-
 /// A request with which a library inspects the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {

@@ -54,7 +54,7 @@ pub(super) use clock::{Clock, timed_out};
 pub(super) use confirmation::Confirmation;
 pub(super) use contact::{Check, GAVE_UP_AFTER, LaterWrites};
 pub(super) use context::Context;
-pub(super) use handshake::{HANDSHAKE_MAX, Probe, TOOL_HANDSHAKE};
+pub(super) use handshake::{HANDSHAKE_MAX, Probe};
 pub(super) use input::{Input, Phase};
 pub(super) use memory::{exceeds_free_memory, on_over_budget};
 pub(super) use monitor::Monitor;

@@ -18,7 +18,6 @@ impl<A: Parsed> CommandSpec<A> {
             .summary("sets several keys with one expiry; returns 1, or 0 if the condition fails")
             .parser(multi_set),
         spec("DELEX", -2, WRITE | FAST, &[Key::Delete.at(1)])
-            .denied_with(&["DEL"])
             .syntax("key [IFEQ old|IFNE old|IFDEQ digest|IFDNE digest]")
             .summary("deletes the key if the condition holds; returns 1 if it was deleted, otherwise 0")
             .parser(delete),
