@@ -97,12 +97,11 @@ fn replica(topology: &Topology<'_>, member: &Endpoint) -> Reply {
         ("master-port", master.map_or(0, |master| master.port).to_string()),
         ("slave-repl-offset", member.offset.to_string()),
     ];
-    instance(
-        &format!("{}:{}", member.host, member.port),
-        "slave",
-        member,
-        fields,
-    )
+    let name = match member.host.contains(':') {
+        true => format!("[{}]:{}", member.host, member.port),
+        false => format!("{}:{}", member.host, member.port),
+    };
+    instance(&name, "slave", member, fields)
 }
 
 fn instance(

@@ -56,6 +56,13 @@ fn ask(topology: &Topology<'_>, request: &str) -> String {
 }
 
 #[test]
+fn the_name_of_a_replica_has_brackets_around_an_ipv6_address() {
+    let status = status(THREE, 1);
+    let replicas = ask(&topology(&status, &[]), "SENTINEL REPLICAS prod");
+    assert!(replicas.contains("+name +[::2]:2 +ip +::2 "), "{replicas}");
+}
+
+#[test]
 fn the_leader_comes_first_and_a_silent_member_is_marked() {
     let status = status(THREE, 2);
     let ask = |request| ask(&topology(&status, &[3]), request);

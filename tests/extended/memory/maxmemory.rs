@@ -193,7 +193,10 @@ fn maxmemory_in_info_is_the_setting_or_else_the_size_at_which_writes_are_rejecte
     put(&mut client, "CONFIG SET maxmemory 1gb");
     wait_until("a setting beyond the resident limit", SOON, || {
         let max = info_number(&mut client, "maxmemory");
-        (max == 1 << 30).then_some(()).ok_or(max)
+        let setting = info_number(&mut client, "maxmemory_setting");
+        (setting == 1 << 30 && (40 << 20..setting / 4).contains(&max))
+            .then_some(())
+            .ok_or(max)
     });
 }
 
