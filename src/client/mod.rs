@@ -62,7 +62,7 @@ pub use connection::{Ends, serve_connection};
 pub(crate) use connection::{StreamHooks, finish_serving, serve_stream};
 pub(crate) use introspection::config::{Directives, parse_save_rules};
 pub(crate) use introspection::directives::{
-    Treatment, parse_redis_size, redis_name, treatment,
+    Treatment, check_tls_list, parse_redis_size, redis_name, treatment,
 };
 pub(crate) use introspection::replicated::set_task as config_set_task;
 pub use listener::serve;

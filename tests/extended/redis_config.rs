@@ -178,6 +178,28 @@ fn every_default_and_sample_file_of_redis_and_valkey_is_accepted() {
     }
 }
 
+/// The stock files of Redis 8.12 and Valkey 9.2 set these, which release 0.1.7 does not know.
+#[test]
+fn the_directives_of_newer_releases_are_accepted() {
+    let site = Site::new(
+        "backupdirname backupdir\nbackup-sealed-ttl 0\noff-cpu-tracking yes\nhash-min-template-entries 0\n\
+         hash-max-template-entries 0\nhash-rdb-load-min-template-entries 0\nhash-rdb-load-max-template-entries 0\n\
+         hash-rdb-load-template-disassembly-threshold 0\nrepl-compression no\nrepl-throttling-enabled no\n",
+    );
+    for flags in [
+        "--preload-file rdb:/other.rdb",
+        "--tls-expected-peer-name a",
+        "--client-default-resp 3",
+    ] {
+        assert!(!site.failure(flags, 2).contains("unknown directive"), "{flags}");
+    }
+    let _server = site.start("");
+    assert!(
+        site.read("log")
+            .contains("no effect: backup-sealed-ttl, backupdirname")
+    );
+}
+
 #[test]
 fn files_includes_and_flags_give_the_values_that_redis_has() {
     for program in programs() {
@@ -314,6 +336,9 @@ fn declared_rules_allow_the_commands_that_they_do_in_redis() {
         ("+@all -@dangerous", "INFO", false),
         ("+@all -@transaction", "MULTI", false),
         ("+client", "CLIENT LIST", true),
+        ("+@all -eval", "FUNCTION FLUSH", true),
+        ("+@all -flushall", "SWAPDB 1 2", true),
+        ("+@connection -@admin", "CLIENT NO-EVICT on", false),
     ];
     let users = cases
         .iter()
@@ -475,7 +500,16 @@ fn only_the_tls_port_has_tls_and_it_requires_a_certificate() {
         "bind {ip}\ntls-port {secure}\ntls-cert-file {cert}\ntls-key-file {key}"
     ));
     assert!(site.failure("", 2).contains("needs tls-ca-cert-file"));
-    let _server = site.start(&format!("--port {plain} --tls-ca-cert-file {ca}"));
+    for list in [
+        "--tls-ciphers ECDHE-ECDSA-AES256-GCM-SHA384",
+        "--tls-ciphersuites TLS_AES_256_GCM_SHA384",
+    ] {
+        let log = site.failure(&format!("--tls-ca-cert-file {ca} {list}"), 2);
+        assert!(log.contains("a node always offers"), "{log}");
+    }
+    let _server = site.start(&format!(
+        "--port {plain} --tls-ca-cert-file {ca} --tls-ciphers DEFAULT:!MEDIUM"
+    ));
     let ping = |options: String| site.cli(&format!("-h {ip} -p {options}"), "PING");
     assert_eq!(ping(plain.to_string()), "PONG");
     assert!(ping(secure.to_string()).contains("requires TLS"));

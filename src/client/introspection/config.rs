@@ -132,6 +132,9 @@ const SETTINGS: &[Setting] = &[
         if is_on { "yes" } else { "no" }.into()
     }),
     busy_threshold("busy-reply-threshold"),
+    fixed("client-query-buffer-limit", |service| {
+        service.options.max_request_bytes.to_string()
+    }),
     fixed("cluster-enabled", |_| "no".into()),
     fixed("latency-tracking", |_| "yes".into()),
     fixed("limits.client_threads", |service| {
@@ -289,7 +292,9 @@ fn directive_values(service: &Service, is_wanted: &impl Fn(&str) -> bool) -> BTr
         .into_iter()
         .filter(|(alias, _)| is_wanted(alias));
     let aliases = aliases.filter_map(|(alias, name)| Some((alias, (row(name)?.get)(service))));
-    inert.chain(aliases).collect()
+    let fixed = directives::fixed().filter(|(name, _)| is_wanted(name));
+    let fixed = fixed.map(|(name, text)| (name, text.to_owned()));
+    inert.chain(fixed).chain(aliases).collect()
 }
 
 /// CONFIG SET: applies all pairs or none. An error names the setting and the cause in Redis's wording.
@@ -385,7 +390,8 @@ fn parse_directive<'a>(
                 .inspect_err(report)
                 .map(|()| Change::Password(text))
         }
-        _ if setter(redis_name(name)).is_some() => return None,
+        // A node always syncs, which is no less than any value asks for.
+        _ if name != "appendfsync" && row(redis_name(name)).is_some() => return None,
         _ => {
             let checked =
                 directives::treatment(name, text)?.and_then(|_| directives::check_inert(name, text));
@@ -409,7 +415,7 @@ fn is_fixed_at(service: &Service, name: &str, text: &str) -> bool {
     let is_path = ["dir", "name", "file", "socket"]
         .iter()
         .any(|end| name.ends_with(end));
-    let is_same = |own: &String| own == text || (!is_path && own.eq_ignore_ascii_case(text));
+    let is_same = |own: &String| own == text || (!is_path && directives::is_same(name, own, text));
     setter(name).is_none() && values(service, |own| own == name).values().any(is_same)
 }
 
@@ -452,7 +458,7 @@ fn file_key(name: &str) -> Option<&str> {
     match name {
         "appendfsync" => Some("storage.fsync"),
         "port" => Some("listen.client"),
-        "proto-max-bulk-len" => Some("limits.max_request"),
+        "client-query-buffer-limit" | "proto-max-bulk-len" => Some("limits.max_request"),
         _ => name.contains('.').then_some(name),
     }
 }

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use super::syntax::Directive;
 use super::users::Users;
 use crate::client::{
-    DEFAULT_USER, Treatment, parse_redis_size, parse_save_rules, redis_name, rename_command, treatment,
+    DEFAULT_USER, Treatment, check_tls_list, parse_redis_size, parse_save_rules, redis_name, rename_command,
+    treatment,
 };
 use crate::config::Persistence;
 use crate::kv::{
@@ -22,7 +23,8 @@ use crate::node::Renames;
 
 /// The directives without effect that take several values.
 const LISTS: &str = "client-output-buffer-limit oom-score-adj-values latency-tracking-info-percentiles rdma-bind \
-                     cluster-slot-stats-enabled replicaof slaveof loadmodule";
+                     cluster-slot-stats-enabled replicaof slaveof loadmodule io-threads-client-types \
+                     aof-offload-write-timeout";
 
 /// The directives of files and flags, with Redis's defaults. The last of a repeated one counts. An empty path is unset.
 pub(super) struct Flags {
@@ -278,6 +280,12 @@ impl Flags {
         }
         self.persistence.save.extend(rules);
         Ok(())
+    }
+
+    /// Call it if the node uses TLS. Otherwise these directives protect nothing in Redis either.
+    pub(super) fn check_tls_lists(&self) -> Result<()> {
+        (self.ignored.iter())
+            .try_for_each(|(name, text)| check_tls_list(name, text).map_err(|why| anyhow!("{name}: {why}")))
     }
 
     /// The policy in effect. Redis evicts nothing without a limit, whereas a node would when its memory is full.

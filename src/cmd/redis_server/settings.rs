@@ -106,6 +106,9 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
     let mut settings = Settings::with_environment("flags", &text)?;
     check_cache_variable(&settings)?;
     apply_to_clients(flags, users, &mut settings)?;
+    if settings.config.tls.client.is_some() || settings.config.tls.peer.is_some() {
+        flags.check_tls_lists()?;
+    }
     // Nodes whose data directories are set by a variable can share `dir`, and must not load each other's saves.
     let mut persistence = flags.persistence.clone();
     if real_path(&settings.config.node.data_dir) != real_path(&data_dir) {

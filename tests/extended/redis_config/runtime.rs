@@ -50,21 +50,21 @@ fn a_directive_without_effect_can_be_set() {
             &program,
             &[
                 ("CONFIG GET hz", "20"),
-                ("CONFIG GET stop-writes-on-bgsave-error", "yes"),
+                ("CONFIG GET activerehashing", "yes"),
                 (
                     "CONFIG SET hz 50 stop-writes-on-bgsave-error no\nCONFIG GET hz",
                     "50",
                 ),
                 ("CONFIG SET hz 60 timeout x\nCONFIG GET hz", "50"),
                 ("CONFIG SET hz 70 maxmemory 64mb\nCONFIG GET hz", "70"),
-                ("CONFIG SET client-output-buffer-limit 'pubsub 0 0 0'", "OK"),
+                ("CONFIG SET client-output-buffer-limit 'normal 0 0 0'", "OK"),
                 (
                     "CONFIG SET repl-backlog-size 2mb\nCONFIG GET repl-backlog-size",
                     "2097152",
                 ),
                 ("CONFIG SET appendfsync everysec min-replicas-to-write 0", "OK"),
                 ("CONFIG SET hz abc", "ERR CONFIG SET failed"),
-                ("CONFIG SET maxmemory-clients 10% list-max-listpack-size -3", "OK"),
+                ("CONFIG SET maxmemory-clients 0 list-max-listpack-size -3", "OK"),
                 ("CONFIG SET hzz 1", "ERR Unknown option"),
                 ("CONFIG SET cluster-enabled yes", "ERR"),
                 ("CONFIG SET replicaof 'localhost 1'", "ERR"),
@@ -83,6 +83,47 @@ fn a_directive_without_effect_can_be_set() {
         ["always", "7"]
     );
     assert!(site.read("log").contains("no effect: appendfsync"));
+}
+
+/// Release 0.1.7 replies `OK`, and then shows most of these values.
+#[test]
+fn a_limit_that_does_not_hold_is_neither_set_nor_shown() {
+    let cases = [
+        ("client-output-buffer-limit", "pubsub 0 0 0"),
+        ("client-output-buffer-limit", "normal 1mb 0 0"),
+        ("client-query-buffer-limit", "1mb"),
+        ("proto-max-bulk-len", "1mb"),
+        ("proto-max-bulk-len", "1gb"),
+        ("maxmemory-clients", "10%"),
+        ("stream-node-max-bytes", "100"),
+        ("acllog-max-len", "1"),
+        ("tls-ciphers", "ECDHE-ECDSA-AES256-GCM-SHA384"),
+        ("tls-ciphersuites", "TLS_AES_256_GCM_SHA384"),
+        ("tls-protocols", "TLSv1.2"),
+        ("stop-writes-on-bgsave-error", "yes"),
+        ("latency-monitor-threshold", "100"),
+        ("replica-priority", "0"),
+    ];
+    let plain = Site::new("");
+    let site = Site::new(&String::from_iter(
+        cases.map(|(name, value)| format!("{name} {value}\n")),
+    ));
+    let _servers = [plain.start(""), site.start("")];
+    for (name, value) in cases {
+        let reply = site.call(&format!("CONFIG SET hz 77 {name} '{value}'"));
+        assert!(
+            reply.starts_with("ERR CONFIG SET failed") && reply.contains(name),
+            "{name}: {reply}"
+        );
+        let shown = site.get(name);
+        assert_eq!(shown, plain.get(name), "{name}");
+        assert_eq!(site.call(&format!("CONFIG SET {name} '{shown}'")), "OK", "{name}");
+    }
+    assert_eq!(site.get("hz"), "10");
+    assert_eq!(
+        site.call("CONFIG SET client-output-buffer-limit 'pubsub 32mb 0 0'"),
+        "OK"
+    );
 }
 
 /// Release 0.1.6 replies with an error, and stays open.
