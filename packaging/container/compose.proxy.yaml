@@ -14,6 +14,8 @@ services:
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     restart: unless-stopped
+    # Compose stops a service before those that it depends on, so the nodes serve until the application has ended.
+    depends_on: [raftline-0, raftline-1, raftline-2]
 
   app:
     image: ${APP_IMAGE:?name the image of your application}
@@ -21,6 +23,6 @@ services:
       REDIS_URL: redis://proxy:6379
     # The application logs in with this, as it would on a node.
     secrets: [password]
-    # Compose then also stops the proxy last.
+    # Compose then stops the proxy after the application.
     depends_on:
       proxy: {condition: service_healthy}
