@@ -82,8 +82,7 @@ pub use state::store::Store;
 pub use state::view::{Scan, View, prefix_end};
 
 pub(crate) use apply::deleted::Deleted;
-pub(crate) use apply::deleted::ids::{IdRole, ReusedIds};
-pub(crate) use apply::deleted::namesakes::Namesakes;
+pub(crate) use apply::deleted::namesakes::{IdRole, Namesakes};
 pub(crate) use apply::deleted::since::{DeletedKey, Fate};
 pub(crate) use apply::encoding::entry::OriginTag;
 pub(crate) use apply::encoding::note::{CarriedRead, LinkId, LoggedNote, Note, NotedRequest};

@@ -94,5 +94,7 @@ fn row(deletion: Deletion) -> Reply {
         value(deletion.user),
         value(deletion.command),
         integer(deletion.keys),
+        Reply::Integer(deletion.database.map_or(-1, i64::from)),
+        Reply::Integer(deletion.is_of_cache.into()),
     ])
 }

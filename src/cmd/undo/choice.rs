@@ -14,7 +14,7 @@ use crate::cmd::status::table::write_table;
 use crate::storage::Deletion;
 
 /// How many deletions the list has without `--all`.
-const LISTED_MAX: usize = 20;
+pub(super) const LISTED_MAX: usize = 20;
 /// How far apart the shards may run one client's request.
 const SPREAD_MS: u64 = 10_000;
 
@@ -96,20 +96,35 @@ fn all_listed(shards: &[Members]) -> Vec<(Choice<'_>, &Deletion)> {
     all
 }
 
-/// The latest deletion. A client sends a flush or `DELPREFIX` to each shard, so that includes those of the others.
+/// The deletions that `last` may mean, newest first.
+pub(super) fn candidates(shards: &[Members]) -> Vec<Choice<'_>> {
+    let all = all_listed(shards).into_iter().rev();
+    all.filter_map(|(choice, deletion)| (!deletion.is_of_cache).then_some(choice))
+        .collect()
+}
+
+/// The latest deletion outside the caches. A client sends a flush or `DELPREFIX` to each shard, so that includes those
+/// of the others.
 fn last(shards: &[Members]) -> Result<Vec<Choice<'_>>> {
     let mut latest = Vec::new();
     for members in shards {
-        let listed = members.deletions.last_key_value();
+        let listed = members
+            .deletions
+            .iter()
+            .rfind(|(_, deletion)| !deletion.is_of_cache);
         latest.extend(listed.map(|(&revision, deletion)| (Choice::new(members, revision), deletion)));
     }
     let newest = latest.iter().max_by_key(|(_, deletion)| deletion.time_ms);
-    let &(choice, newest) = newest.context("the history has no bulk deletion")?;
+    let &(choice, newest) =
+        newest.context(match shards.iter().all(|members| members.deletions.is_empty()) {
+            true => "the history has no bulk deletion",
+            false => "last skips the deletions in cache databases; name an ID that raftline undo lists",
+        })?;
     if newest.command == "DEL" {
         return Ok(vec![choice]);
     }
     latest.retain(|(_, other)| {
-        (&other.command, &other.user) == (&newest.command, &newest.user)
+        (&other.command, &other.user, other.database) == (&newest.command, &newest.user, newest.database)
             && newest.time_ms - other.time_ms <= SPREAD_MS
     });
     Ok(latest
@@ -144,7 +159,32 @@ pub(super) fn choose<'a>(shards: &'a [Members], ids: &[Id]) -> Result<Vec<Choice
     Ok(unique.into_values().collect())
 }
 
-/// The table of deletions.
+/// Deletions, one in each row.
+pub(super) struct Table<'a>(pub(super) &'a [Choice<'a>]);
+
+impl fmt::Display for Table<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rows = self.0.iter().filter_map(|choice| {
+            let deletion = choice.listed()?;
+            let database = match deletion.database {
+                Some(db) if deletion.is_of_cache => format!("{db} (cache)"),
+                Some(db) => db.to_string(),
+                None => "-".into(),
+            };
+            Some([
+                choice.id(),
+                timestamp(deletion.time_ms),
+                deletion.user.clone(),
+                deletion.command.clone(),
+                HumanCount(deletion.keys).to_string(),
+                database,
+            ])
+        });
+        write_table(f, ["ID", "TIME", "USER", "COMMAND", "KEYS", "DATABASE"], rows)
+    }
+}
+
+/// The list of all deletions.
 pub(super) struct Listing<'a> {
     pub(super) shards: &'a [Members],
     pub(super) is_complete: bool,
@@ -160,16 +200,10 @@ impl fmt::Display for Listing<'_> {
             true => 0,
             false => all.len().saturating_sub(LISTED_MAX),
         };
-        let rows = all.into_iter().skip(hidden).map(|(choice, deletion)| {
-            [
-                choice.id(),
-                timestamp(deletion.time_ms),
-                deletion.user.clone(),
-                deletion.command.clone(),
-                HumanCount(deletion.keys).to_string(),
-            ]
-        });
-        write_table(f, ["ID", "TIME", "USER", "COMMAND", "KEYS"], rows)?;
+        Table(&Vec::from_iter(
+            all.into_iter().skip(hidden).map(|(choice, _)| choice),
+        ))
+        .fmt(f)?;
         if hidden > 0 {
             writeln!(f, "--all also lists {}", counted(hidden, "older deletion"))?;
         }

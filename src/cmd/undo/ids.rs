@@ -8,11 +8,10 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use indicatif::HumanCount;
 
-use super::Arguments;
 use super::bullmq::Queue;
 use crate::base::words::counted;
-use crate::cmd::transfer::record::{quoted, unix_ms};
-use crate::kv::{Deleted, DeletedKey, IdRole, Namesakes, ReusedIds};
+use crate::cmd::transfer::record::quoted;
+use crate::kv::{Deleted, DeletedKey, IdRole, Namesakes};
 
 /// How many counters and keys are named, except in a dry run.
 const NAMES_MAX: usize = 20;
@@ -36,10 +35,7 @@ impl IdUse {
 /// The IDs of one deletion.
 pub(super) struct Ids {
     pub(super) stated: Option<IdUse>,
-    guess: ReusedIds,
     namesakes: Namesakes,
-    /// Whether this undo leaves a counter to a later `--merge`.
-    needs_merge: bool,
     /// The quoted names of the counters that have started again.
     pub(super) counters: Vec<String>,
     /// Those of the keys whose result depends on `--ids`.
@@ -47,48 +43,30 @@ pub(super) struct Ids {
 }
 
 impl Ids {
-    pub(super) fn of(deleted: &Deleted, stated: Option<IdUse>, arguments: &Arguments) -> Ids {
-        let guess = ReusedIds::of(deleted);
+    pub(super) fn of(deleted: &Deleted, stated: Option<IdUse>) -> Ids {
         let is_queue = |db, key: &[u8]| Queue::of(deleted, db, &Bytes::copy_from_slice(key)).is_some();
         let name = |(key, field): (&[u8], &[u8])| match field {
             [] => quoted(key),
             _ => format!("{} in {}", quoted(field), quoted(key)),
         };
-        let namesakes = Namesakes::of(deleted, &guess, is_queue);
-        let needs_merge =
-            (namesakes.behind(deleted, unix_ms())).any(|(db, name)| arguments.selects(*db, name));
         Ids {
             stated,
-            namesakes,
-            needs_merge,
-            guess,
+            namesakes: Namesakes::of(deleted, is_queue),
             counters: Namesakes::counters(deleted).into_iter().map(name).collect(),
             doubtful: Vec::new(),
         }
     }
 
-    /// Call it once for each key.
-    pub(super) fn role(
-        &mut self,
-        name: &[u8],
-        key: &DeletedKey<'_>,
-        deleted: &Deleted,
-        has_expired: bool,
-    ) -> IdRole {
-        let (mut role, apart) = (
-            self.guess.role(name, key),
-            self.namesakes.role(name, key, deleted),
-        );
-        if !has_expired && (role.has_collision() || apart.has_collision()) {
+    /// Call it once for each key. Without an answer, the plan is valid only if there are no [`Doubts`].
+    pub(super) fn role(&mut self, name: &[u8], key: &DeletedKey<'_>, has_expired: bool) -> IdRole {
+        let apart = self.namesakes.role(name, key);
+        if !has_expired && apart.has_collision() {
             self.doubtful.push(quoted(name));
         }
         match self.stated {
-            Some(IdUse::Kept) => role = IdRole::default(),
-            Some(IdUse::Reused) => role.extend(apart),
-            // The merge that must follow could not take it back from a newer record.
-            None => role.awaits_counter |= apart.has_collision() && self.needs_merge,
+            Some(IdUse::Reused) => apart,
+            Some(IdUse::Kept) | None => IdRole::default(),
         }
-        role
     }
 }
 
@@ -96,7 +74,7 @@ impl Ids {
 pub(super) struct Doubts<'a> {
     counters: Vec<&'a str>,
     keys: Vec<&'a str>,
-    is_answered: bool,
+    pub(super) is_answered: bool,
     names_max: usize,
 }
 
@@ -142,7 +120,7 @@ impl fmt::Display for Doubts<'_> {
             return Ok(());
         }
         f.write_str(
-            "\nwithout --ids, the plan only guesses whether a counter has given their IDs to new records\
+            "\nthe history does not show whether a counter has given their IDs to new records\
              \n  --ids kept    no counter has: a name stands for one record, which --merge completes\
              \n  --ids reused  a counter has: the deleted records stay apart",
         )

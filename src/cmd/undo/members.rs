@@ -149,7 +149,7 @@ async fn list(caller: &Caller, at: usize) -> Result<Vec<Deletion>> {
     reply.into_list()?.into_iter().map(parse).collect()
 }
 
-/// A later release may add fields.
+/// A later release may add fields, and an earlier one lacks the last two.
 fn parse(row: Reply) -> Result<Deletion> {
     let mut fields = row.into_list()?.into_iter();
     let mut next = || fields.next().context("a deletion has too few fields");
@@ -165,5 +165,10 @@ fn parse(row: Reply) -> Result<Deletion> {
         user: text(next()?)?,
         command: text(next()?)?,
         keys: number(next()?)?,
+        database: next()
+            .and_then(Reply::into_integer)
+            .ok()
+            .and_then(|db| db.try_into().ok()),
+        is_of_cache: next().is_ok_and(|flag| flag == Reply::Integer(1)),
     })
 }

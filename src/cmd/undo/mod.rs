@@ -19,13 +19,12 @@ mod triage;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
-use std::slice;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 
-use self::choice::{Id, Listing, choose};
+use self::choice::{Id, LISTED_MAX, Listing, Table, candidates, choose};
 use self::ids::{Doubts, IdUse};
 use self::members::Members;
 use self::plan::Plan;
@@ -40,6 +39,8 @@ const NOT_RESTORED: &str = "nothing was restored";
 const STOPPED: &str = "the undo stopped; run it again";
 /// How often a deletion is planned and written, if clients create its keys between the two.
 const ATTEMPTS_MAX: u32 = 5;
+/// How many earlier deletions of a shard are replayed to show that `last` cannot mean them.
+const RIVALS_MAX: usize = 8;
 const RIGHTS: &str =
     "~* &* +raft|backup +@write +@transaction +@connection +exists +info +session +seq +cluster";
 
@@ -49,6 +50,8 @@ const RIGHTS: &str =
 Stop the writers first. The list has FLUSHALL, FLUSHDB, DELPREFIX, and each DEL or UNLINK of 1,000 keys or more; any
 other revision that deleted keys is an ID too. The command shows its plan and asks. It holds back the keys that clients
 have written or removed since, and an interrupted undo can be run again.
+
+The ID last is the latest deletion outside the cache databases. It fails if an earlier one has keys to restore too.
 
 Run it as an administrator. The earlier state is rebuilt on this machine, which needs as much memory as a node; if
 memory is short, it works in TMPDIR.
@@ -81,8 +84,13 @@ pub(super) struct Arguments {
     #[arg(long, requires = "ids", conflicts_with_all = ["overwrite", "into_db"])]
     merge: bool,
     /// Whether records of the same name are one (kept), or a counter has given deleted IDs to new records (reused)
-    /// [default: ask, or with --yes guess]
-    #[arg(long = "ids", value_name = "FACT", requires = "ids", conflicts_with_all = ["overwrite", "into_db"])]
+    /// [default: in case of doubt, ask or write nothing]
+    #[arg(
+        long = "ids",
+        value_name = "FACT",
+        requires = "ids",
+        conflicts_with = "overwrite"
+    )]
     id_use: Option<IdUse>,
     /// Restore every key as it was, even if clients have written or removed it since
     #[arg(long, requires = "ids")]
@@ -158,17 +166,8 @@ fn undo(arguments: &Arguments) -> Result<(), Failure> {
         } else if lacks_shard && arguments.names_last() {
             return Err(anyhow!("{NOT_RESTORED}: {}", remedy::for_unknown_last(&plans)).into());
         }
-        let known_doubts = open_doubts(&plans).is_some();
         let count = write(&mut plans, arguments).context(STOPPED)?;
         tell(format_args!("restored {}", keys(count)))?;
-        if let Some(doubts) = open_doubts(&plans).filter(|_| !known_doubts) {
-            tell(doubts)?;
-        }
-        if arguments.merge && known_doubts {
-            tell(
-                "check the records that differed: if their IDs were reused, a merged one mixes two records",
-            )?;
-        }
         if arguments.merge {
             tell("check any merged counter or list: what the application had rebuilt is now in it twice")?;
         }
@@ -184,35 +183,53 @@ fn undo(arguments: &Arguments) -> Result<(), Failure> {
     }
 }
 
-/// Makes the plans and shows them. At a terminal, it asks about doubtful IDs, and then shows the resulting plans.
+/// Makes the plans and shows them. If they depend on `--ids` and the user has not passed it, this asks or fails.
 fn propose<'a>(shards: &'a [Members], arguments: &'a Arguments) -> Result<Vec<Plan<'a>>, Failure> {
     let mut plans = within_memory(NOT_RESTORED, || plan(shards, arguments)).context(NOT_RESTORED)?;
-    plans.iter().try_for_each(tell)?;
-    let Some(doubts) = Doubts::of(plans.iter().map(|plan| &plan.keys.ids), arguments.dry_run) else {
+    let doubts = doubts(&plans, arguments);
+    let Some(open) = doubts.as_ref().filter(|doubts| !doubts.is_answered) else {
+        plans.iter().try_for_each(tell)?;
+        doubts.map_or(Ok(()), tell)?;
         return Ok(plans);
     };
-    tell(doubts)?;
-    if arguments.id_use.is_none() && !arguments.yes && !arguments.dry_run && io::stdin().is_terminal() {
-        let id_use = IdUse::ask()?
-            .context("answer kept or reused")
-            .context(NOT_RESTORED)?;
-        for plan in &mut plans {
-            let answered = || Plan::new(plan.choice, arguments, Some(id_use));
-            *plan = within_memory(NOT_RESTORED, answered).context(NOT_RESTORED)?;
-            tell(plan)?;
-        }
+    plans.iter().try_for_each(|plan| tell(plan.choice))?;
+    tell(open)?;
+    if arguments.yes || arguments.dry_run || !io::stdin().is_terminal() {
+        return Err(anyhow!("{NOT_RESTORED}: pass --ids kept or --ids reused").into());
+    }
+    let id_use = IdUse::ask()?
+        .context("answer kept or reused")
+        .context(NOT_RESTORED)?;
+    for plan in &mut plans {
+        let answered = || Plan::new(plan.choice, arguments, Some(id_use));
+        *plan = within_memory(NOT_RESTORED, answered).context(NOT_RESTORED)?;
+        tell(plan)?;
     }
     Ok(plans)
 }
 
-/// The doubts that the user has not resolved.
-fn open_doubts<'a>(plans: &'a [Plan<'_>]) -> Option<Doubts<'a>> {
-    Doubts::of(
-        plans
-            .iter()
-            .map(|plan| &plan.keys.ids)
-            .filter(|ids| ids.stated.is_none()),
-        false,
+fn doubts<'a>(plans: &'a [Plan<'_>], arguments: &Arguments) -> Option<Doubts<'a>> {
+    Doubts::of(plans.iter().map(|plan| &plan.keys.ids), arguments.dry_run)
+}
+
+/// Fails if a deletion that is not among the plans has keys to restore too, so that `last` could mean that one.
+fn check_last(shards: &[Members], plans: &[Plan<'_>], arguments: &Arguments) -> Result<()> {
+    let mut all = candidates(shards);
+    let rivals = all
+        .iter()
+        .filter(|choice| plans.iter().all(|plan| plan.choice.id() != choice.id()));
+    let rivals = Vec::from_iter(rivals.copied());
+    let is_settled =
+        |choice| Plan::new(choice, arguments, arguments.id_use).is_ok_and(|plan| !plan.keys.has_losses());
+    if rivals.len() <= RIVALS_MAX * shards.len() && rivals.into_iter().all(is_settled) {
+        return Ok(());
+    }
+    all.truncate(LISTED_MAX);
+    all.reverse();
+    let table = Table(&all).to_string();
+    bail!(
+        "last could mean several deletions; replace it with an ID:\n{}",
+        table.trim_end()
     )
 }
 
@@ -230,6 +247,9 @@ fn plan<'a>(shards: &'a [Members], arguments: &'a Arguments) -> Result<Vec<Plan<
     let named = plans.iter().filter(|plan| !plan.choice.is_inferred);
     let prefixes: Vec<_> = named.map(|plan| plan.prefixes.clone()).collect();
     plans.retain(|plan| prefixes.contains(&plan.prefixes));
+    if arguments.names_last() {
+        check_last(shards, &plans, arguments)?;
+    }
     let sources: BTreeSet<_> = plans.iter().flat_map(|plan| plan.databases(None)).collect();
     ensure!(
         arguments.into_db.is_none() || sources.len() <= 1,
@@ -257,13 +277,18 @@ fn check(plans: &[Plan<'_>], arguments: &Arguments) -> Result<u64> {
 fn write<'a>(plans: &mut [Plan<'a>], arguments: &'a Arguments) -> Result<u64> {
     let holds_back = !arguments.overwrite && arguments.into_db.is_none();
     let (mut total, mut written_shards) = (0, BTreeSet::new());
-    for plan in plans {
+    for at in 0..plans.len() {
+        let (earlier, rest) = plans.split_at_mut(at);
+        let Some((plan, later)) = rest.split_first_mut() else {
+            break;
+        };
         let (choice, destination) = (plan.choice, arguments.destination(plan.choice.members));
         let id_use = plan.keys.ids.stated;
         let plan_again = || {
             let plan = within_memory(STOPPED, || Plan::new(choice, arguments, id_use))?;
+            let all = earlier.iter().chain(&*later).chain([&plan]);
             ensure!(
-                arguments.yes || open_doubts(slice::from_ref(&plan)).is_none(),
+                Doubts::of(all.map(|plan| &plan.keys.ids), false).is_none_or(|doubts| doubts.is_answered),
                 "a counter may have given a deleted ID to a new record meanwhile; pass --ids"
             );
             Ok(plan)

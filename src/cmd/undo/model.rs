@@ -206,7 +206,7 @@ fn with_kept_ids_the_flush_leaves_no_trace() {
     for seed in 0..SEEDS {
         let mut world = World::new(seed, false);
         if seed % 2 == 0 {
-            world.undo("");
+            world.undo("--ids kept");
         }
         let (result, left_out, _) = world.undo("--merge --ids kept");
         assert_eq!(
@@ -223,7 +223,7 @@ fn with_reused_ids_no_record_is_mixed_and_the_others_return() {
     for seed in 0..SEEDS {
         let mut world = World::new(seed, true);
         if seed % 2 == 0 {
-            world.undo("");
+            world.undo("--ids reused");
         }
         let (result, left_out, _) = world.undo("--merge --ids reused");
         world.assert_reported(&result, &left_out, seed);
@@ -243,6 +243,15 @@ fn with_reused_ids_no_record_is_mixed_and_the_others_return() {
                     "seed {seed}"
                 );
                 assert_eq!(result[key].len(), world.old[key].len(), "seed {seed}");
+            } else if key == "sizes" {
+                // Its elements may refer to the records.
+                let is_reused = |size: &&String| world.new["queue"].contains(size);
+                let expected = Vec::from_iter(intact.iter().filter(|size| !is_reused(size)).cloned());
+                assert_eq!(
+                    result.get(key).cloned().unwrap_or_default(),
+                    expected,
+                    "seed {seed}"
+                );
             } else if !key.contains("1:") || key.starts_with("user:") {
                 // The 1 in `v1:` or `tenant:1:` could be an ID, so such keys only have to be reported.
                 assert_eq!(result.get(key), Some(intact), "seed {seed}: {key}");
@@ -254,7 +263,7 @@ fn with_reused_ids_no_record_is_mixed_and_the_others_return() {
 
 #[test]
 #[ignore = "slow"]
-fn without_an_answer_each_wrong_key_is_named() {
+fn without_an_answer_each_key_that_needs_one_is_named() {
     for seed in 0..SEEDS {
         let mut world = World::new(seed, seed % 2 == 0);
         let (result, _, doubts) = world.undo("--merge");

@@ -14,7 +14,7 @@ use super::triage::Triage;
 use crate::base::words::counted;
 use crate::cmd::progress;
 use crate::cmd::transfer::tally::keys;
-use crate::kv::{DATABASES_MAX, DbIndex, Fate, Policies, Policy};
+use crate::kv::{DbIndex, Fate, Policies, Policy};
 
 pub(super) struct Plan<'a> {
     pub(super) choice: Choice<'a>,
@@ -58,9 +58,8 @@ impl<'a> Plan<'a> {
         DbIndex::new(db).is_some_and(|db| self.policies.of(db) != Policy::NoEviction)
     }
 
-    /// Whether this database evicts keys, although others do not.
     pub(super) fn is_cache(&self, db: u32) -> bool {
-        self.evicts_from(db) && !(0..DATABASES_MAX).all(|db| self.evicts_from(db.into()))
+        DbIndex::new(db).is_some_and(|db| self.policies.is_cache(db))
     }
 
     /// The size of the cached values that may give way to the keys. They do so only for keys that cannot be evicted.

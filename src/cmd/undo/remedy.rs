@@ -65,12 +65,12 @@ pub(super) fn all(plans: &[Plan<'_>], arguments: &Arguments, lacks_shard: bool) 
     remedies
 }
 
-/// The user's answer, or else the one that mixes no records. Those can collide later, while a counter is behind.
+/// Repeats the user's answer.
 fn id_option(plans: &[Plan<'_>]) -> &'static str {
     match plans.iter().find_map(|plan| plan.keys.ids.stated) {
         Some(IdUse::Kept) => " --ids kept",
-        None if plans.iter().all(|plan| plan.keys.ids.counters.is_empty()) => "",
-        Some(IdUse::Reused) | None => " --ids reused",
+        Some(IdUse::Reused) => " --ids reused",
+        None => "",
     }
 }
 

@@ -50,6 +50,8 @@ pub(super) struct Triage<'a> {
     /// By database. `None` has all of its deleted keys.
     pub(super) groups: BTreeMap<(u32, Option<Fate>), Group>,
     pub(super) ids: Ids,
+    /// Whether it restores a whole key that has not expired, and that no earlier undo has restored.
+    has_live_key: bool,
     arguments: &'a Arguments,
     /// Those of the current key, if it is mergeable.
     chunks: Vec<Record>,
@@ -67,7 +69,8 @@ impl<'a> Triage<'a> {
         let mut triage = Triage {
             extract: Extract::new(arguments.into_db.is_none().then(|| deleted.marker()))?,
             groups: BTreeMap::new(),
-            ids: Ids::of(deleted, id_use, arguments),
+            ids: Ids::of(deleted, id_use),
+            has_live_key: false,
             arguments,
             chunks: Vec::new(),
             role: None,
@@ -94,11 +97,11 @@ impl<'a> Triage<'a> {
             .add(&chunk, 0, EXAMPLES_MAX);
         chunk.database = arguments.into_db.unwrap_or(db);
         if chunk.database != db {
-            return self.extract.add(&chunk);
+            return self.restore(&chunk, key.fate());
         }
         if arguments.overwrite {
             self.count(key.fate(), &chunk, 0);
-            return self.extract.add(&chunk);
+            return self.restore(&chunk, key.fate());
         }
         chunk.expires_at_ms = chunk
             .expires_at_ms
@@ -115,7 +118,7 @@ impl<'a> Triage<'a> {
         let queue = Queue::of(deleted, origin, &chunk.key);
         let role = self.role.take().unwrap_or_else(|| match &queue {
             Some(queue) => queue.role(&chunk.key),
-            None => self.ids.role(&chunk.key, &key, deleted, has_expired),
+            None => self.ids.role(&chunk.key, &key, has_expired),
         });
         let has_more = chunk.more;
         self.decide(chunk, &key, queue.as_ref(), &role)?;
@@ -144,7 +147,7 @@ impl<'a> Triage<'a> {
             }
             Fate::Untouched => {
                 queue.map_or(Ok(()), |queue| queue.check_pause(&chunk.key))?;
-                self.extract.add(&chunk)?;
+                self.restore(&chunk, fate)?;
             }
             Fate::Mergeable | Fate::Unmergeable | Fate::Colliding if has_expired => {
                 self.count(Fate::Replaced, &chunk, 0)
@@ -202,6 +205,17 @@ impl<'a> Triage<'a> {
             }
         }
         Ok(())
+    }
+
+    fn restore(&mut self, chunk: &Record, fate: Fate) -> Result<()> {
+        self.has_live_key |= fate != Fate::Restored && !self.has_expired(chunk);
+        self.extract.add(chunk)
+    }
+
+    /// Whether any deleted data is still missing, and no client has removed or replaced it since.
+    pub(super) fn has_losses(&self) -> bool {
+        let is_lost = |fate| matches!(fate, Some(Fate::Mergeable | Fate::Unmergeable | Fate::Colliding));
+        self.has_live_key || self.groups.keys().any(|(_, fate)| is_lost(*fate))
     }
 
     fn count(&mut self, fate: Fate, chunk: &Record, elements: u64) {

@@ -80,8 +80,8 @@ impl WriteOp for FlushAll {
         } else {
             "FLUSHALL"
         };
-        let keys = db.read().len();
-        db.store_mut().note_bulk_deletion(name, keys);
+        let (index, keys) = (db.read().index(), db.read().len());
+        db.store_mut().note_bulk_deletion(name, Some(index), keys);
         db.flush();
         Ok(Reply::Ok)
     }
@@ -94,7 +94,7 @@ impl WriteOp for FlushAll {
 impl WriteOp for FlushDatabases {
     fn run(&self, db: &mut DbMut<'_>, _: &mut Budget, _: &User) -> Result<Reply, Error> {
         let keys = db.read().store().len();
-        db.store_mut().note_bulk_deletion("FLUSHALL", keys);
+        db.store_mut().note_bulk_deletion("FLUSHALL", None, keys);
         db.flush_all();
         Ok(Reply::Ok)
     }

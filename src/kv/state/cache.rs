@@ -6,7 +6,7 @@ use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, Record, hash_words};
 use crate::kv::state::settings::Settings;
 use crate::kv::state::store::footprint;
-use crate::kv::{DbIndex, DbMut, DbSet, Malformed, MaxMemory, Store, key_overhead_bytes};
+use crate::kv::{DATABASES_MAX, DbIndex, DbMut, DbSet, Malformed, MaxMemory, Store, key_overhead_bytes};
 
 /// `maxmemory-policy`. The random policies evict like the LRU policy for the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +125,14 @@ impl Policies {
             Some(_) => Policy::NoEviction,
             None => self.policy.unwrap_or(Policy::NoEviction),
         }
+    }
+
+    /// Whether this database evicts keys, although others do not.
+    pub(crate) fn is_cache(&self, db: DbIndex) -> bool {
+        let evicts = |db| self.of(db) != Policy::NoEviction;
+        self.databases.is_some()
+            && evicts(db)
+            && !(0..DATABASES_MAX.into()).filter_map(DbIndex::new).all(evicts)
     }
 
     /// Whether the caches, which share one policy, evict by frequency.

@@ -5,9 +5,9 @@ use std::fmt;
 use super::dedup::once::Tokens;
 use super::dedup::session::Sessions;
 use super::lease::Leases;
-use crate::kv::Store;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::types::value::Value;
+use crate::kv::{DbIndex, Store};
 
 /// Flushed keys, large collections or a replaced state. Dropping a million keys takes a large part of a second.
 #[derive(Clone, Default)]
@@ -24,6 +24,8 @@ pub(crate) struct BulkDeletion {
     /// The first such command.
     pub(crate) command: &'static str,
     pub(crate) keys: usize,
+    /// `None` if the commands cover several databases.
+    pub(crate) db: Option<DbIndex>,
 }
 
 impl Garbage {
@@ -66,10 +68,17 @@ impl Store {
 
     /// Records a deletion with the garbage, for which the node checks after each entry anyway.
     #[cold]
-    pub(in crate::kv) fn note_bulk_deletion(&mut self, command: &'static str, keys: usize) {
+    pub(in crate::kv) fn note_bulk_deletion(
+        &mut self,
+        command: &'static str,
+        db: Option<DbIndex>,
+        keys: usize,
+    ) {
         if keys > 0 {
             let noted = &mut self.garbage.get_or_insert_default().bulk_deletion;
-            noted.get_or_insert(BulkDeletion { command, keys: 0 }).keys += keys;
+            let noted = noted.get_or_insert(BulkDeletion { command, keys: 0, db });
+            noted.keys += keys;
+            noted.db = db.filter(|_| noted.db == db);
         }
     }
 

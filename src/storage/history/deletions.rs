@@ -32,6 +32,11 @@ pub(crate) struct Deletion {
     pub(crate) user: String,
     pub(crate) command: String,
     pub(crate) keys: u64,
+    /// `None` for several, or if the list is from a release that did not record it.
+    pub(crate) database: Option<u32>,
+    /// Whether that database was a cache. Applications flush those routinely.
+    #[serde(default)]
+    pub(crate) is_of_cache: bool,
 }
 
 impl Deletion {
@@ -50,6 +55,8 @@ impl Deletion {
                 .unwrap_or_else(|| anonymous.into()),
             command: deletion.command.into(),
             keys: deletion.keys as u64,
+            database: deletion.db.map(|db| db.get().into()),
+            is_of_cache: deletion.db.is_some_and(|db| store.policies().is_cache(db)),
         }
     }
 
@@ -128,8 +135,13 @@ impl Deletions {
         lock(&self.0).by_revision.values().cloned().collect()
     }
 
+    /// The latest outside the caches.
     pub(crate) fn latest(&self) -> Option<Deletion> {
-        lock(&self.0).by_revision.values().next_back().cloned()
+        lock(&self.0)
+            .by_revision
+            .values()
+            .rfind(|deletion| !deletion.is_of_cache)
+            .cloned()
     }
 
     /// Writes the list if it has gained a deletion. Only one thread may call this.

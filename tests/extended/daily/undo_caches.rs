@@ -59,3 +59,54 @@ fn no_cache_is_advised_as_a_spare_database() {
         );
     }
 }
+
+#[test]
+fn last_skips_caches_and_asks_which_other_deletion_is_meant() {
+    for is_cache in [true, false] {
+        let databases = if is_cache { "1" } else { "2" };
+        let cluster = after(&format!(
+            "CONFIG SET cache-databases {databases}; RPUSH jobs a; SET b 1; FLUSHDB"
+        ));
+        expect(
+            &cluster,
+            "raftline cli --db 1 SET role old; raftline cli --db 1 FLUSHDB",
+            0,
+            &[],
+        );
+        let list = run(&cluster, 1, "raftline undo").1;
+        assert!(
+            list.contains("DATABASE") && list.contains("1 (cache)") == is_cache,
+            "{list}"
+        );
+        let warning = if is_cache {
+            "FLUSHDB of 2 keys"
+        } else {
+            "FLUSHDB of 1 key"
+        };
+        expect(&cluster, "raftline cli STATUS", 0, &[warning]);
+        if !is_cache {
+            for options in ["--yes", "--dry-run", "--yes --from-db 0"] {
+                let texts = ["nothing was restored", "replace it with an ID"];
+                expect(&cluster, &format!("raftline undo last {options}"), 1, &texts);
+            }
+        }
+        let id = if is_cache {
+            "last"
+        } else {
+            "$(raftline undo | awk 'NR == 2 { print $1 }')"
+        };
+        expect(
+            &cluster,
+            &format!("raftline undo {id} --yes"),
+            0,
+            &["restored 2 keys"],
+        );
+        assert_eq!(run(&cluster, 1, "raftline cli --db 1 DBSIZE").1, "0");
+        // A deletion that has been undone is no candidate.
+        expect(&cluster, "raftline undo last --yes", 0, &[]);
+        assert_eq!(run(&cluster, 1, "raftline cli --db 1 DBSIZE").1 == "0", is_cache);
+    }
+    let cluster = after("CONFIG SET cache-databases 0; SET page old; FLUSHDB");
+    expect(&cluster, "raftline undo last --yes", 1, &["cache databases"]);
+    assert!(!run(&cluster, 1, "raftline status").1.contains("bulk deletion"));
+}

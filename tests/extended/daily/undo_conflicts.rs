@@ -162,11 +162,16 @@ fn records_that_got_the_same_id_are_held_back_and_the_others_return() {
         let cluster = after(&format!("{old}; ZADD q:delayed 9 2 9 4; FLUSHDB; {new}"));
         let data = |id: &str| cluster.call(1, &read.replace('#', id));
         // The counter would issue the ID of a restored job again.
-        expect(&cluster, "raftline undo last --yes", 1, &["--merge"]);
+        expect(&cluster, "raftline undo last --yes --ids reused", 1, &["--merge"]);
         assert_eq!(data("3"), Reply::Nothing);
         for next in [7, 8] {
             let texts = ["with IDs that newer records have too", "--into-db 1"];
-            expect(&cluster, "raftline undo last --yes --merge", 1, &texts);
+            expect(
+                &cluster,
+                "raftline undo last --yes --merge --ids reused",
+                1,
+                &texts,
+            );
             let waiting = cluster.call(1, "LRANGE queue 0 -1").into_texts();
             assert_eq!(
                 waiting,
@@ -188,7 +193,12 @@ fn a_record_whose_successor_has_run_and_is_gone_is_reported() {
     let add = "INCR q:id; HSET q:# data @; RPUSH queue #";
     let (old, new) = (jobs("abc", add), jobs("x", add));
     let cluster = after(&format!("{old}; FLUSHDB; {new}; LPOP queue; DEL q:1"));
-    expect(&cluster, "raftline undo last --yes --merge", 1, &["--into-db 1"]);
+    expect(
+        &cluster,
+        "raftline undo last --yes --merge --ids reused",
+        1,
+        &["--into-db 1"],
+    );
     assert_eq!(cluster.call(1, "LRANGE queue 0 -1").into_texts(), ["2", "3"]);
 }
 
@@ -205,96 +215,38 @@ fn an_id_is_found_although_the_name_of_the_queue_has_that_number() {
              redis.call('RPUSH', 'q:{queue}:wait', #)\" 0"
         );
         let cluster = after(&format!("{}; FLUSHDB; {}", jobs("abc", &add), jobs(new, &add)));
-        expect(&cluster, "raftline undo last --yes --merge", 1, &["--into-db 1"]);
+        expect(
+            &cluster,
+            "raftline undo last --yes --merge --ids reused",
+            1,
+            &["--into-db 1"],
+        );
         let list = cluster.call(1, &format!("LRANGE q:{queue}:wait 0 -1"));
         assert_eq!(list.into_texts(), waiting, "{queue}, {new}");
     }
 }
 
 #[test]
-fn a_counter_that_is_named_after_a_record_does_not_number_it() {
-    for (counter, record) in [
-        ("views:1", "user:#"),
-        ("views:1", "v1:user:#"),
-        ("views:1", "user:#:v1"),
-        ("v1:views:1", "v1:user:#"),
+fn records_need_an_answer_if_they_differ_and_any_counter_has_started_again() {
+    for (since, needs_answer) in [
+        ("HSET user:1 name bob", false),
+        ("INCR next; HSET user:1 name ada mail a logins 2", false),
+        ("INCR next; HSET user:1 name ada", true),
+        ("HSET user:1 name bob; INCR next", true),
+        ("INCR views:1; HSET user:1 name bob", true),
+        ("HINCRBY user:1 logins 1; HSET user:1 name bob", true),
     ] {
-        let [first, second] = ["1", "2"].map(|id| record.replace('#', id));
-        let cluster = after(&format!(
-            "SET {counter} 2; HSET {first} seen 0; HSET {second} seen 0; FLUSHDB; INCR {counter}; HSET {first} seen 7"
-        ));
-        expect(&cluster, "raftline undo last --yes --merge", 0, &[]);
-        assert_eq!(cluster.call(1, &format!("EXISTS {second}")), Reply::Integer(1));
-    }
-}
-
-#[test]
-fn records_merge_unless_a_counter_has_given_their_id_to_another() {
-    for (counted, since) in [
-        (2, "INCR next; HSET user:1 name ada"),
-        (2, "HSET user:1 name bob; INCR next"),
-        (50, "INCR next; HSET user:1 name bob"),
-        (2, "HINCRBY user:1 logins 1; HSET user:1 name bob; INCR next"),
-    ] {
-        let old =
-            format!("INCRBY next {counted}; HSET user:1 name ada mail a logins 2; HSET user:2 name eve");
+        let old = "MSET next 2 views:1 9; HSET user:1 name ada mail a logins 2; HSET user:2 name eve";
         let cluster = after(&format!("{old}; FLUSHDB; {since}"));
-        expect(
-            &cluster,
-            "raftline undo last --yes --merge",
-            0,
-            &["restored 3 keys"],
+        let undo = "raftline undo last --yes --merge";
+        expect(&cluster, undo, needs_answer.into(), &[]);
+        assert_eq!(
+            cluster.call(1, "EXISTS user:2"),
+            Reply::Integer((!needs_answer).into()),
+            "{since}"
         );
+        expect(&cluster, &format!("{undo} --ids kept"), 0, &[]);
         assert_eq!(cluster.call(1, "HGET user:1 mail"), Reply::text("a"), "{since}");
-    }
-}
-
-#[test]
-fn an_entry_that_counts_and_writes_a_record_shows_whether_the_counter_numbers_it() {
-    let script =
-        |id| format!("EVAL \"redis.call('INCR', 'n') redis.call('HSET', 'user:{id}', 'seen', 7)\" 0");
-    let transaction = "MULTI; INCR n; HSET user:1 seen 7; EXEC";
-    for (counted, since, is_held_back) in [
-        (2, transaction.into(), false),
-        // As in Bull, which also counts a job whose ID the client has chosen.
-        (2, [1, 9].map(script).join("; "), true),
-        (2, format!("INCR n; HSET user:1 seen 7; {}", script(9)), true),
-        (50, format!("WATCH n; {transaction}"), true),
-        (50, script(1), true),
-    ] {
-        let old = format!("SET n {counted}; HSET user:1 name ada seen 0; HSET user:2 name eve");
-        let cluster = after(&format!("{old}; FLUSHDB"));
-        let mut client = cluster.client(1);
-        for request in since.split("; ") {
-            assert_eq!(client.call(request).unwrap().code(), None, "{request}");
-        }
-        expect(
-            &cluster,
-            "raftline undo last --yes --merge",
-            is_held_back.into(),
-            &[],
-        );
-        let name = cluster.call(1, "HGET user:1 name");
-        assert_eq!(name == Reply::Nothing, is_held_back, "{since}");
-    }
-}
-
-#[test]
-fn a_counter_that_passes_a_constant_in_a_name_does_not_number_that_key() {
-    for (key, is_held_back) in [("seen:2027-01-12", false), ("user:1", true)] {
-        let visit = |name| format!("EVAL \"redis.call('INCR', 'n') redis.call('SADD', '{key}', {name})\" 0");
-        let visits = Vec::from_iter((1..=12).map(visit)).join("; ");
-        let cluster = after(&format!(
-            "SET n 50; SADD {key} old; FLUSHDB; SADD {key} 0; {visits}"
-        ));
-        expect(
-            &cluster,
-            "raftline undo last --yes --merge",
-            is_held_back.into(),
-            &[],
-        );
-        let has_returned = cluster.call(1, &format!("SISMEMBER {key} old"));
-        assert_eq!(has_returned, Reply::Integer((!is_held_back).into()), "{key}");
     }
 }
 

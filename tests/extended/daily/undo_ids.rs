@@ -1,10 +1,7 @@
 //! `raftline undo` when a counter has started again, and a name may stand for two records.
 
-use std::time::Duration;
-
 use support::client::Reply;
 use support::cluster::Cluster;
-use support::wait::let_pass;
 
 use super::undo_conflicts::after;
 use super::{expect, run, shell};
@@ -26,31 +23,28 @@ fn is_merged(cluster: &Cluster) -> bool {
 }
 
 #[test]
-fn the_stated_fact_decides_and_without_it_the_released_guess_does() {
-    let cluster = Cluster::start(1);
-    // Whether 0.1.6 merges. 0.1.5 merges in every row, and Redis has no undo.
-    for (since, in_0_1_6) in [
-        (REGISTER, true),
-        (LOG_IN, false),
-        ("INCR n; HSET user:1 mail b", true),
-        ("HSET user:1 name bob; INCR n", true),
-        ("INCRBY n 10; HSET user:1 name bob", true),
+fn the_stated_fact_decides_and_without_it_nothing_is_written() {
+    for since in [
+        REGISTER,
+        LOG_IN,
+        "INCR n; HSET user:1 mail b",
+        "HSET user:1 name bob; INCR n",
+        "INCRBY n 10; HSET user:1 name bob",
     ] {
-        for (option, merges) in [("", in_0_1_6), ("--ids kept", true), ("--ids reused", false)] {
-            for request in format!("FLUSHDB; {OLD}; {since}").split("; ") {
-                assert_eq!(cluster.call(1, request).code(), None, "{request}");
-            }
-            let doubts = [
-                "1 counter started again: 'n'",
-                "same name: 'user:1', 'user:1:roles'\n",
-            ];
-            expect(
-                &cluster,
-                &format!("raftline undo last --merge --yes {option}"),
-                (!merges).into(),
-                &doubts,
-            );
-            assert_eq!(is_merged(&cluster), merges, "{since} {option}");
+        let cluster = after(&format!("{OLD}; {since}"));
+        let doubts = [
+            "1 counter started again: 'n'",
+            "same name: 'user:1', 'user:1:roles'\n",
+        ];
+        for options in ["--yes", "--yes --merge", "--merge", "--dry-run"] {
+            let texts = [doubts[0], doubts[1], "pass --ids kept or --ids reused"];
+            expect(&cluster, &format!("raftline undo last {options}"), 1, &texts);
+            assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(2), "{since} {options}");
+        }
+        for (answer, merges) in [("reused", false), ("kept", true)] {
+            let command = format!("raftline undo last --merge --yes --ids {answer}");
+            expect(&cluster, &command, (!merges).into(), &doubts);
+            assert_eq!(is_merged(&cluster), merges, "{since} {answer}");
         }
     }
 }
@@ -58,30 +52,52 @@ fn the_stated_fact_decides_and_without_it_the_released_guess_does() {
 #[test]
 fn the_printed_commands_keep_records_apart() {
     let cluster = after(&format!("{OLD}; {REGISTER}"));
-    let mut command = "raftline undo last --yes".to_owned();
+    let mut command = "raftline undo last --yes --ids reused".to_owned();
     for expected in [1, 1, 0] {
         let (code, said) = run(&cluster, 1, &command);
-        assert!(code == expected && !is_merged(&cluster), "{command}: {said}");
-        command = said.lines().last().unwrap().into();
+        assert!(
+            code == expected && cluster.call(1, "HGET user:1 admin") == Reply::Nothing,
+            "{command}: {said}"
+        );
+        command = said
+            .lines()
+            .find(|line| line.starts_with("  raftline"))
+            .unwrap_or_default()
+            .into();
     }
+    assert!(!is_merged(&cluster));
     assert_eq!(cluster.call(1, "GET n"), Reply::text("4"));
     expect(&cluster, "raftline cli --db 1 HGET user:1 name", 0, &["ada"]);
     expect(&cluster, "raftline undo last --yes --merge --ids kept", 0, &[]);
     assert!(is_merged(&cluster));
 }
 
-/// As on 0.1.6.
 #[test]
-fn a_counter_that_is_not_restored_holds_no_key_back() {
-    let since = "SET user:1 old; SADD user:1:roles root; FLUSHDB; INCR rate; SET user:1 new";
-    for (counter, option) in [("SET rate 7", "--prefix user:"), ("SET rate 7 PX 1500", "")] {
-        let cluster = after(&format!("{counter}; {since}"));
-        if option.is_empty() {
-            let_pass(Duration::from_millis(1600));
-        }
-        expect(&cluster, &format!("raftline undo last --yes {option}"), 0, &[]);
-        assert_eq!(cluster.call(1, "EXISTS user:1:roles"), Reply::Integer(1));
+fn a_new_record_inherits_no_membership() {
+    let cluster = after(&format!(
+        "SADD admins 1 2; ZADD ranks 5 user:1 6 user:2; HSET roles 1 root 2 guest; SET motd hi; {OLD}; {REGISTER}"
+    ));
+    for options in ["", "--prefix admins", "--merge --prefix r"] {
+        expect(
+            &cluster,
+            &format!("raftline undo last --yes {options}"),
+            1,
+            &["pass --ids"],
+        );
+        assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(2));
     }
+    expect(
+        &cluster,
+        "raftline undo last --yes --prefix motd",
+        0,
+        &["restored 1 key"],
+    );
+    expect(&cluster, "raftline undo last --yes --merge --ids reused", 1, &[]);
+    let reads = ["SMEMBERS admins", "ZRANGE ranks 0 -1", "HVALS roles"];
+    assert_eq!(
+        reads.map(|read| cluster.call(1, read).into_texts().concat()),
+        ["2", "user:2", "guest"]
+    );
 }
 
 #[test]
@@ -114,7 +130,7 @@ fn a_counter_on_another_shard_is_named() {
         &shards[0],
         script,
         1,
-        &["again: 'a'", "name: '{b}:1'", "--merge --ids reused"],
+        &["again: 'a'", "name: '{b}:1'", "nothing was restored: pass --ids"],
     );
 }
 

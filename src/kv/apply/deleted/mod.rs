@@ -1,7 +1,7 @@
 //! Finds the keys that one entry deleted, and follows them through later entries, for `raftline undo`. No node runs
 //! this.
 
-pub(in crate::kv) mod ids;
+mod ids;
 pub(in crate::kv) mod namesakes;
 pub(in crate::kv) mod since;
 
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use self::ids::{IdTrace, Origin};
+use self::ids::IdTrace;
 use self::since::{Author, DeletedKey, Outcome, Trace};
 use super::scripts::effects::Effects;
 use crate::kv::commands::generic::intent::Intent;
@@ -107,11 +107,6 @@ impl Deleted {
             }
         }
         let (author, mut selected) = (self.author_of(write), write.database());
-        let origin = Origin {
-            index: self.applied(),
-            // A client sends a transaction before it has the results, so it knows only the keys that it watches.
-            is_blind: matches!(write.mutation(), Mutation::Transaction { watched, .. } if watched.is_empty()),
-        };
         visit_steps(write.mutation(), &mut |step| {
             selected = step.selects().unwrap_or(selected);
             if step.deletes_in_bulk() {
@@ -139,7 +134,7 @@ impl Deleted {
                     _ => trace.is_restored,
                 });
                 if author == Author::Application && outcome.has_changed && !is_restored {
-                    ids.add((db, key), &intent, &outcome, origin, self);
+                    ids.add((db, key), &intent, &outcome);
                 }
                 if let Some(trace) = trace {
                     trace.add(intent, &outcome);

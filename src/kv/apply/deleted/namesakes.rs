@@ -8,69 +8,78 @@
 //! - its name has a [number](split_id), and its content differs. A string needs a number that a counter has reached.
 //!
 //! In a hash whose fields all have numbers, each field is a record. To keep a record apart, the undo also leaves out
-//! the keys that extend its name, and its ID in the keys that are beside it or have that ID again.
+//! the keys that extend its name, and the fields and elements of other keys that are its ID or its name. Any of them
+//! would give the newer record something of the deleted one, such as a role.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Deleted;
-use super::ids::{IdRole, Name, ReusedIds, differs, elements, namespace_of};
+use super::ids::Name;
 use super::since::{DeletedKey, Fate};
+use crate::kv::keyspace::Record;
+use crate::kv::types::Collection;
 use crate::kv::{DbIndex, ValueType};
+
+/// What reused IDs mean for a deleted key.
+#[derive(Default)]
+pub(crate) struct IdRole {
+    pub(crate) is_counter: bool,
+    /// The key must not return before its counter is merged.
+    pub(crate) awaits_counter: bool,
+    /// Its name has an ID that collides.
+    pub(crate) collides: bool,
+    /// Its elements that are such IDs.
+    pub(crate) colliding_elements: BTreeSet<Vec<u8>>,
+}
+
+impl IdRole {
+    pub(crate) fn has_collision(&self) -> bool {
+        self.collides || !self.colliding_elements.is_empty()
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Namesakes {
     /// The keys with counters that have started again.
     counters: BTreeSet<Name>,
-    /// Those of them that have yet to be merged.
-    behind: BTreeSet<Name>,
-    /// The counters that are no records, although they may look so: the only one, or those that the guess has found.
-    sources: BTreeSet<Name>,
-    /// Their names up to a number, which is then no ID, as in `tenant:5:next`.
-    constants: BTreeSet<Name>,
+    /// Whether one of them has yet to be merged.
+    is_behind: bool,
+    /// The only counter, which is no record although it may look so.
+    source: Option<Name>,
+    /// Its name up to a number, which is then no ID, as in `tenant:5:next`.
+    constant: Option<Name>,
     /// Each with its fields that are records, or with none if the key is one.
     records: BTreeMap<Name, BTreeSet<Vec<u8>>>,
     /// The names of the records up to their IDs.
     stems: BTreeSet<Name>,
-    /// The namespaces of the records, by what may refer to one: its ID or its stem.
+    /// The namespaces of the records, by what may refer to one: its stem, or its ID with or without padding.
     references: BTreeMap<Name, BTreeSet<Vec<u8>>>,
     namespaces: BTreeSet<Name>,
 }
 
 impl Namesakes {
     /// `is_renumbered` excludes the keys whose IDs the undo replaces.
-    pub(crate) fn of(
-        deleted: &Deleted,
-        guess: &ReusedIds,
-        is_renumbered: impl Fn(DbIndex, &[u8]) -> bool,
-    ) -> Namesakes {
+    pub(crate) fn of(deleted: &Deleted, is_renumbered: impl Fn(DbIndex, &[u8]) -> bool) -> Namesakes {
         let mut all = Namesakes::default();
         for (counter @ (db, name), field) in deleted.ids.counters() {
             let is_behind =
                 |key: DeletedKey<'_>| key.fate() == Fate::Mergeable && !key.trace.has_merged(field);
-            if deleted.key_in(*db, name).is_some_and(is_behind) {
-                all.behind.insert(counter.clone());
-            }
+            all.is_behind |= deleted.key_in(*db, name).is_some_and(is_behind);
             all.counters.insert(counter.clone());
         }
-        let sources = if all.counters.len() == 1 {
-            &all.counters
-        } else {
-            &guess.counters
-        };
-        for source @ (db, name) in sources {
+        if let Some(source @ (db, name)) = all.counters.first().filter(|_| all.counters.len() == 1) {
             let stem = split_id(name).map(|(stem, _)| (*db, stem.to_vec()));
             if stem.is_none()
                 || deleted
                     .key_in(*db, name)
                     .is_some_and(|key| key.kind() == ValueType::String)
             {
-                all.sources.insert(source.clone());
-                all.constants.extend(stem);
+                (all.source, all.constant) = (Some(source.clone()), stem);
             }
         }
         for (entry @ (db, name), trace) in &deleted.traces {
             if trace.is_rewritten
-                && !all.sources.contains(entry)
+                && all.source.as_ref() != Some(entry)
                 && !is_renumbered(*db, name)
                 && let Some(key) = deleted.key_in(*db, name)
             {
@@ -119,7 +128,12 @@ impl Namesakes {
         let namespace = Some(namespace_of(name)).filter(|namespace| !namespace.is_empty());
         self.namespaces
             .extend(namespace.map(|namespace| (db, namespace.into())));
-        for reference in [stem, id] {
+        let zeros = id
+            .iter()
+            .take(id.len().saturating_sub(1))
+            .take_while(|byte| **byte == b'0')
+            .count();
+        for reference in [stem, id, id.get(zeros..).unwrap_or(id)] {
             self.references
                 .entry((db, reference.into()))
                 .or_default()
@@ -128,7 +142,7 @@ impl Namesakes {
     }
 
     fn id_in<'a>(&self, db: DbIndex, name: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
-        split_id(name).filter(|(stem, _)| !self.constants.contains(&(db, stem.to_vec())))
+        split_id(name).filter(|(stem, _)| self.constant != Some((db, stem.to_vec())))
     }
 
     /// The counters that have started again, as keys and fields. Those without a number, the likelier sources of IDs,
@@ -144,32 +158,21 @@ impl Namesakes {
         all
     }
 
-    /// The counters that have yet to be merged, except those that have expired by this time.
-    pub(crate) fn behind<'a>(&'a self, deleted: &'a Deleted, unix_ms: u64) -> impl Iterator<Item = &'a Name> {
-        let time_ms = unix_ms.saturating_add_signed(deleted.current.clock_offset_ms().saturating_neg());
-        let lives = move |key: DeletedKey<'_>| {
-            !key.deleted.is_expired(time_ms) && key.trace.expires_at_ms.is_none_or(|at| at > unix_ms)
-        };
-        self.behind
-            .iter()
-            .filter(move |(db, name)| deleted.key_in(*db, name).is_some_and(lives))
-    }
-
     /// What it means for a deleted key if each namesake is another record.
-    pub(crate) fn role(&self, name: &[u8], key: &DeletedKey<'_>, deleted: &Deleted) -> IdRole {
+    pub(crate) fn role(&self, name: &[u8], key: &DeletedKey<'_>) -> IdRole {
         let mut role = IdRole::default();
         if self.records.is_empty() {
             return role;
         }
         let named = |text: &[u8]| (key.db, text.to_vec());
-        if self.sources.contains(&named(name)) {
+        if self.source == Some(named(name)) {
             role.is_counter = true;
             return role;
         }
         let (number, namespace) = (self.id_in(key.db, name), namespace_of(name));
         let is_beside = self.namespaces.contains(&named(namespace));
         role.is_counter = number.is_none() && self.counters.contains(&named(name));
-        role.awaits_counter = !self.behind.is_empty() && is_beside;
+        role.awaits_counter = self.is_behind && is_beside;
         role.collides = !key.trace.is_undone
             && (stems(name).any(|stem| self.stems.contains(&named(stem)))
                 || key.trace.is_rewritten && self.references.contains_key(&named(last_word(name))));
@@ -180,16 +183,56 @@ impl Namesakes {
             let current = key.current.into_iter().flat_map(elements);
             let current = BTreeSet::from_iter(current.filter(|element| namespaces(element).is_some()));
             let collides = |element: &Vec<u8>| {
-                namespaces(element).is_some_and(|all| {
-                    all.contains(namespace)
-                        || current.contains(element)
-                        || deleted.ids.has_added(key.db, name, element)
-                })
+                namespaces(element).is_some_and(|all| all.contains(namespace) || current.contains(element))
             };
             role.colliding_elements = elements(key.deleted).filter(collides).collect();
         }
+        // A word without a number is too common to count as a reference in just any key.
+        let refers =
+            |element: &Vec<u8>| split_id(element).is_some() && self.references.contains_key(&named(element));
+        role.colliding_elements
+            .extend(elements(key.deleted).filter(refers));
         role
     }
+}
+
+/// Whether a deleted record that clients have written again differs from its successor, or that is gone.
+fn differs(key: &DeletedKey<'_>, field: Option<Vec<u8>>) -> bool {
+    // A merge adds up what clients have only incremented.
+    let is_counter = |element: &[u8]| key.trace.incremented.contains_key(element);
+    let Some(current) = key.current.filter(|current| current.kind() == key.kind()) else {
+        return true;
+    };
+    match (key.deleted.hash().zip(current.hash()), field) {
+        (Some((old, new)), Some(field)) => old.get(&field) != new.get(&field),
+        (Some((old, new)), None) => old.iter().any(|(field, value)| {
+            let field = field.to_cow();
+            new.get(&field).is_some_and(|newer| newer != value) && !is_counter(&field)
+        }),
+        (None, _) => match key.deleted.string().zip(current.string()) {
+            Some((old, new)) => !is_counter(b"") && old.to_bytes() != new.to_bytes(),
+            None => !elements(key.deleted).eq(elements(current)),
+        },
+    }
+}
+
+/// The fields, members or elements of a collection other than a stream.
+fn elements(record: &Record) -> Box<dyn Iterator<Item = Vec<u8>> + '_> {
+    let table = match record.collection() {
+        Some(Collection::Hash(table) | Collection::Set(table)) => table,
+        Some(Collection::SortedSet(set)) => set.table(),
+        Some(Collection::List(list)) => {
+            return Box::new(list.range(0..list.len()).map(|element| element.to_cow().into()));
+        }
+        Some(Collection::Stream(_)) | None => return Box::new(std::iter::empty()),
+    };
+    Box::new(table.iter().map(|(name, _)| name.to_cow().into()))
+}
+
+/// The key up to its last colon or slash.
+fn namespace_of(key: &[u8]) -> &[u8] {
+    let end = key.iter().rposition(|byte| b":/".contains(byte));
+    end.and_then(|end| key.get(..=end)).unwrap_or_default()
 }
 
 /// Each start of a name that ends with a word.

@@ -62,7 +62,8 @@ impl WriteOp for Delete {
             }
         }
         if self.has(DELETES_IN_BULK) {
-            db.store_mut().note_bulk_deletion("DEL", count);
+            let index = db.read().index();
+            db.store_mut().note_bulk_deletion("DEL", Some(index), count);
         }
         Ok(integer(count))
     }

@@ -304,7 +304,8 @@ impl WriteOp for DeletePrefix {
             }
         }
         let count = keys.iter().filter(|(_, is_live)| *is_live).count();
-        db.store_mut().note_bulk_deletion("DELPREFIX", count);
+        let index = db.read().index();
+        db.store_mut().note_bulk_deletion("DELPREFIX", Some(index), count);
         Ok(integer(count))
     }
 
