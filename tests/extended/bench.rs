@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 use support::client::Reply;
 use support::cluster::Cluster;
+use support::process::KillOnDrop;
 use support::tools::raftline;
 use support::wait::{SOON, wait_until};
 
@@ -47,6 +48,8 @@ fn bench_executes_the_requests_that_it_counts() {
         &[
             "--command",
             "incr",
+            "--overwrite-keys",
+            "key:",
             "--keys",
             "1",
             "-c",
@@ -109,6 +112,60 @@ fn bench_executes_the_requests_that_it_counts() {
         picture.starts_with("<svg") && picture.matches("<polyline").count() >= 4,
         "{picture}"
     );
+}
+
+#[test]
+fn bench_changes_no_existing_key_and_deletes_its_own() {
+    let cluster = Cluster::start(1);
+    let (address, keys) = (
+        cluster.client_address(1).to_string(),
+        ["count:key:000000000000", "key:000000000000"],
+    );
+    keys.iter()
+        .for_each(|key| _ = cluster.call(1, &format!("SET {key} 7")));
+    let assert_unchanged = || {
+        assert_eq!(cluster.call(1, "KEYS *").into_texts(), keys);
+        assert_eq!(
+            cluster.call(1, &format!("MGET {}", keys.join(" "))).into_texts(),
+            ["7", "7"]
+        );
+    };
+    for options in [
+        "--keys 3 -p 8",
+        "--keys 3 --command incr",
+        "--keys 1000000000000",
+        "--keys 300 --reads 100",
+    ] {
+        json(&bench(&address, &Vec::from_iter(options.split(' '))));
+        assert_unchanged();
+    }
+    assert!(
+        cluster
+            .call(1, "INFO stats")
+            .into_texts()
+            .concat()
+            .contains("keyspace_misses:0")
+    );
+
+    let mut load = Command::new(raftline());
+    let mut load = KillOnDrop(
+        load.args(["bench", "--addr", &address, "-d", "1h"])
+            .spawn()
+            .unwrap(),
+    );
+    wait_until("the load", SOON, || match cluster.call(1, "DBSIZE") {
+        Reply::Integer(3..) => Ok(()),
+        other => Err(other),
+    });
+    assert!(
+        Command::new("kill")
+            .arg(load.0.id().to_string())
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert_eq!(load.0.wait().unwrap().code(), Some(130));
+    assert_unchanged();
 }
 
 #[test]

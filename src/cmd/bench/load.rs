@@ -10,22 +10,26 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
+use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::connection::Connection;
 use super::record::Outcome;
 use super::requests::Requests;
 use super::socket::{Server, Socket};
 use super::stages::Watch;
-use super::{IN_FLIGHT_MAX, Pace, Plan};
+use super::{IN_FLIGHT_MAX, Pace, Plan, keys};
 use crate::base::platform::{Poller, Ready, Watched};
+use crate::cmd::warn;
+use crate::server::Signals;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The delay before a lost connection is reopened.
 const RECONNECT: Duration = Duration::from_millis(100);
+/// How long the replies to the last requests are awaited.
+const DRAIN: Duration = Duration::from_secs(5);
 
 struct Load<'a> {
     plan: &'a Plan,
@@ -33,7 +37,9 @@ struct Load<'a> {
     connections: Vec<Option<Connection>>,
     /// The connections to reopen and when, earliest first.
     broken: VecDeque<(Instant, usize)>,
-    requests: Requests,
+    requests: &'a mut Requests,
+    /// Whether the load has ended, so that no reply causes another request.
+    is_draining: bool,
     outcome: Outcome,
     /// When the open loop began, and how many requests it has sent.
     begin: Instant,
@@ -45,12 +51,31 @@ struct Load<'a> {
     interrupted: Arc<AtomicBool>,
 }
 
-/// Runs the load until it ends or Ctrl-C arrives. `runtime` waits for the signal.
+/// Runs the load until it ends or a signal arrives. `runtime` waits for that.
 ///
 /// # Errors
 /// A connection cannot be opened at the start, or all connections are lost.
-pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
-    let mut load = Load::open(plan, watch_for_interrupt(runtime)?)?;
+pub(super) fn run(plan: &Plan, requests: &mut Requests, runtime: Runtime) -> anyhow::Result<Outcome> {
+    let mut load = Load::open(plan, requests, watch_for_interrupt(runtime)?)?;
+    let (is_temporary, only_reads) = (plan.workload.is_temporary, plan.workload.reads_percent == 100);
+    if is_temporary
+        && only_reads
+        && let Err(error) = keys::create(plan, load.requests, &|| !load.interrupted.load(Ordering::Relaxed))
+    {
+        warn(format_args!(
+            "cannot create the keys, so reads can miss: {error:#}"
+        ));
+    }
+    let outcome = measure(&mut load);
+    // A write that is still in flight could create its key after the deletion.
+    if is_temporary {
+        load.drain()?;
+    }
+    outcome
+}
+
+fn measure(load: &mut Load<'_>) -> anyhow::Result<Outcome> {
+    let plan = load.plan;
     let bar = progress(plan);
     let begin = Instant::now();
     load.start(begin);
@@ -77,34 +102,39 @@ pub(super) fn run(plan: &Plan, runtime: Runtime) -> anyhow::Result<Outcome> {
     load.outcome.cpu = cpu_time().saturating_sub(cpu);
     bar.finish_and_clear();
     load.outcome.stages = watch.map(Watch::end).transpose()?;
-    Ok(load.outcome)
+    Ok(std::mem::take(&mut load.outcome))
 }
 
-/// Returns a flag that the first Ctrl-C sets, which ends the load. The second Ctrl-C exits the program.
+/// Returns a flag that the first Ctrl-C or SIGTERM sets, which ends the load. The second exits the program.
 fn watch_for_interrupt(runtime: Runtime) -> anyhow::Result<Arc<AtomicBool>> {
     let mut signals = {
         let _entered = runtime.enter();
-        signal(SignalKind::interrupt())?
+        Signals::listen(&[Signal::INT, Signal::TERM])?
     };
     let interrupted = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&interrupted);
     thread::spawn(move || {
-        runtime.block_on(signals.recv());
+        runtime.block_on(signals.next());
         flag.store(true, Ordering::Relaxed);
-        runtime.block_on(signals.recv());
+        runtime.block_on(signals.next());
         std::process::exit(130);
     });
     Ok(interrupted)
 }
 
 impl<'a> Load<'a> {
-    fn open(plan: &'a Plan, interrupted: Arc<AtomicBool>) -> anyhow::Result<Load<'a>> {
+    fn open(
+        plan: &'a Plan,
+        requests: &'a mut Requests,
+        interrupted: Arc<AtomicBool>,
+    ) -> anyhow::Result<Load<'a>> {
         let mut load = Load {
             plan,
             poller: Poller::new()?,
             connections: Vec::new(),
             broken: VecDeque::new(),
-            requests: Requests::new(&plan.workload),
+            requests,
+            is_draining: false,
             outcome: Outcome::default(),
             begin: Instant::now(),
             sent: 0,
@@ -128,6 +158,28 @@ impl<'a> Load<'a> {
         self.outcome.pending = connections().map(Connection::in_flight).sum();
         self.outcome.pending_for =
             oldest.map_or(Duration::ZERO, |oldest| now.saturating_duration_since(oldest));
+    }
+
+    /// Sends no more requests, and waits for the replies to those in flight.
+    fn drain(&mut self) -> anyhow::Result<()> {
+        self.is_draining = true;
+        let (end, mut events) = (Instant::now() + DRAIN, Vec::with_capacity(1024));
+        while self
+            .connections
+            .iter()
+            .flatten()
+            .any(|connection| connection.in_flight() > 0)
+        {
+            let Some(left) = end.checked_duration_since(Instant::now()) else {
+                let prefix = &self.plan.workload.prefix;
+                warn(format_args!(
+                    "requests are still pending, and can leave keys whose names contain {prefix}"
+                ));
+                break;
+            };
+            self.wait(&mut events, left)?;
+        }
+        Ok(())
     }
 
     fn is_interrupted(&self) -> bool {
@@ -165,9 +217,9 @@ impl<'a> Load<'a> {
         let Some(Some(connection)) = self.connections.get_mut(n) else {
             return;
         };
-        if let Pace::Closed(depth) = self.plan.pace {
+        if let (Pace::Closed(depth), false) = (self.plan.pace, self.is_draining) {
             while connection.in_flight() < depth {
-                connection.enqueue(now, &mut self.requests);
+                connection.enqueue(now, self.requests);
             }
         }
         let had_output = connection.is_write_blocked;
@@ -238,7 +290,7 @@ impl<'a> Load<'a> {
                 break now + Duration::from_millis(1);
             };
             if let Some(Some(connection)) = self.connections.get_mut(n) {
-                connection.enqueue(due, &mut self.requests);
+                connection.enqueue(due, self.requests);
                 self.sent += 1;
                 touched.push(n);
             }

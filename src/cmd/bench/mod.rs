@@ -6,11 +6,12 @@
 //! charged to every request that would have waited.
 //!
 //! `load` is the event loop, which runs every `connection` on one thread. `record` holds the measurements, and `stages`
-//! the server-side timings; `report` and `plot` present them.
+//! the server-side timings; `report` and `plot` present them. `keys` removes what a run has written.
 //!
 //! Not supported: commands other than SET, GET, INCR and PING, and non-uniform key distributions.
 
 mod connection;
+mod keys;
 mod load;
 mod plot;
 mod record;
@@ -29,11 +30,12 @@ use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
 use super::remote::{Affinity, Request, Shard, request};
-use super::{DatabaseArgument, Failure, NodeArguments, duration, runtime, tell};
+use super::{DatabaseArgument, Failure, NodeArguments, duration, runtime, tell, warn};
 use crate::base::limits::VALUE_MAX_BYTES;
 use crate::base::units::{SIZE_SYNTAX, parse_size};
 use crate::net::TlsClient;
-use requests::{Command, Workload};
+use record::Outcome;
+use requests::{Command, Requests, Workload};
 use socket::{Server, connect};
 
 /// Arguments of `raftline bench`.
@@ -72,6 +74,9 @@ pub(super) struct Arguments {
     /// Number of distinct keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
+    /// Overwrite the keys named TEXT and 12 digits, and keep them, instead of using temporary keys
+    #[arg(long, value_name = "TEXT")]
+    overwrite_keys: Option<String>,
     /// How long to measure
     #[arg(short, long, default_value = "10s", value_parser = duration)]
     duration: Duration,
@@ -93,6 +98,8 @@ pub(super) struct Arguments {
 }
 
 const EXAMPLES: &str = "\
+The keys have a random prefix, and are deleted at the end. With --reads 100, they are written first.
+
 Examples:
   raftline bench                                          write as fast as possible on 64 connections
   raftline bench -c 64 -p 16 --reads 90                   16 requests in flight per connection, 90% reads
@@ -167,17 +174,30 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     }
     let (login, tls) = arguments.nodes.credentials("bench")?;
     let plan = plan(&arguments, login, tls.as_ref())?;
-    let outcome = load::run(&plan, runtime()?)?;
+    let mut requests = Requests::new(&plan.workload);
+    let outcome = load::run(&plan, &mut requests, runtime()?);
+    let reported = outcome
+        .map_err(Failure::Work)
+        .and_then(|outcome| present(&arguments, &plan, &outcome));
+    match keys::delete(&plan, &requests.written) {
+        Err(error) if reported.is_ok() => return Err(error.into()),
+        Err(error) => warn(format_args!("{error:#}")),
+        Ok(()) => {}
+    }
+    reported
+}
+
+fn present(arguments: &Arguments, plan: &Plan, outcome: &Outcome) -> Result<(), Failure> {
     if outcome.is_interrupted && outcome.seconds.is_empty() {
         return Err(Failure::Interrupted);
     }
     let printed = if arguments.json {
-        tell(report::json(&plan, &outcome))
+        tell(report::json(plan, outcome))
     } else {
-        tell(report::text(&plan, &outcome))
+        tell(report::text(plan, outcome))
     };
     if let Some(file) = &arguments.plot {
-        let title = report::headline(&plan);
+        let title = report::headline(plan);
         plot::draw(file, &title, &outcome.seconds)
             .with_context(|| format!("cannot write the plot to {}", file.display()))?;
     }
@@ -200,6 +220,11 @@ fn plan(arguments: &Arguments, login: Option<Request>, tls: Option<&TlsClient>) 
         value_bytes: arguments.value_size,
         keys: arguments.keys,
         seed: arguments.seed,
+        prefix: arguments
+            .overwrite_keys
+            .clone()
+            .map_or_else(keys::random_prefix, Ok)?,
+        is_temporary: arguments.overwrite_keys.is_none(),
     };
     let resolve = |names: &[String], affinity: &Affinity| {
         of_one_cluster(resolve(names, tls, login.as_ref(), affinity)?)

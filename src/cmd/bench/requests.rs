@@ -1,5 +1,7 @@
 //! The requests of a load, in RESP.
 
+use std::collections::HashSet;
+
 use bytes::BytesMut;
 use clap::ValueEnum;
 
@@ -27,16 +29,30 @@ pub(super) struct Workload {
     /// How many keys there are.
     pub(super) keys: u64,
     pub(super) seed: u64,
+    /// What precedes the number in the name of a key.
+    pub(super) prefix: String,
+    /// Whether the keys are deleted after the run.
+    pub(super) is_temporary: bool,
 }
 
 impl Workload {
     pub(super) fn has_key_in(&self, slots: SlotRange) -> bool {
-        (0..self.keys).any(|number| slots.contains(key_slot(key(number).as_bytes())))
+        (0..self.keys).any(|number| slots.contains(key_slot(self.key(number).as_bytes())))
     }
-}
 
-fn key(number: u64) -> String {
-    format!("key:{number:012}")
+    pub(super) fn key(&self, number: u64) -> String {
+        format!("{}{number:012}", self.prefix)
+    }
+
+    /// The key that a write changes in place of `key`.
+    pub(super) fn target(&self, key: String, has_shards: bool) -> String {
+        // The values that SET writes are not numbers, so INCR uses other keys. A hash tag keeps their slot.
+        match self.command {
+            Command::Incr if has_shards => format!("count:{{{key}}}"),
+            Command::Incr => format!("count:{key}"),
+            Command::Set | Command::Ping => key,
+        }
+    }
 }
 
 /// Generates requests.
@@ -44,7 +60,9 @@ fn key(number: u64) -> String {
 pub(super) struct Requests {
     workload: Workload,
     rng: Rng,
-    value: Vec<u8>,
+    pub(super) value: Vec<u8>,
+    /// The numbers of the temporary keys that have been written.
+    pub(super) written: HashSet<u64>,
 }
 
 impl Requests {
@@ -61,6 +79,7 @@ impl Requests {
             workload: workload.clone(),
             rng,
             value,
+            written: HashSet::new(),
         }
     }
 
@@ -71,18 +90,22 @@ impl Requests {
             encode_request(&["PING"], out);
             return false;
         }
-        let key = loop {
-            let key = key(self.rng.below(self.workload.keys));
+        let (number, key) = loop {
+            let number = self.rng.below(self.workload.keys);
+            let key = self.workload.key(number);
             if slots.is_none_or(|slots| slots.contains(key_slot(key.as_bytes()))) {
-                break key;
+                break (number, key);
             }
         };
+        if !is_read && self.workload.is_temporary {
+            self.written.insert(number);
+        }
         match self.workload.command {
             _ if is_read => encode_request(&["GET", &key], out),
             Command::Set => encode_request(&[b"SET".as_slice(), key.as_bytes(), &self.value], out),
-            // The values that SET writes are not numbers, so INCR uses other keys. A hash tag keeps their slot.
-            Command::Incr if slots.is_some() => encode_request(&["INCR", &format!("count:{{{key}}}")], out),
-            Command::Incr | Command::Ping => encode_request(&["INCR", &format!("count:{key}")], out),
+            Command::Incr | Command::Ping => {
+                encode_request(&["INCR", &self.workload.target(key, slots.is_some())], out)
+            }
         }
         is_read
     }
@@ -106,6 +129,8 @@ mod tests {
             value_bytes: 3,
             keys: 5,
             seed: 7,
+            prefix: "key:".into(),
+            is_temporary: true,
         };
         let mut requests = Requests::new(&workload);
         let (mut reads, mut out) = (0, BytesMut::new());
@@ -125,6 +150,7 @@ mod tests {
             );
         }
         assert!((200..400).contains(&reads), "{reads}");
+        assert_eq!(requests.written, HashSet::from_iter(0..5));
         assert_eq!(encode(&[b"PING", b""]), &b"*2\r\n$4\r\nPING\r\n$0\r\n\r\n"[..]);
         assert_eq!(encode(&[&[b'x'; 1234]])[..12], *b"*1\r\n$1234\r\nx");
     }

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{slice, thread};
 
 use anyhow::{Context, ensure};
 use bytes::{Bytes, BytesMut};
@@ -81,7 +81,12 @@ impl Server {
 
     /// Logs in on a blocking socket, sends one request, and returns its reply.
     fn exchange(&self, socket: &mut Socket, request: &Request) -> anyhow::Result<Reply> {
-        socket.write_all(&encode_requests(self.login.iter().chain([request])))?;
+        self.pipeline(socket, slice::from_ref(request))
+    }
+
+    /// Like [`Server::exchange`] for several requests. Returns the last reply, or the first error.
+    pub(super) fn pipeline(&self, socket: &mut Socket, requests: &[Request]) -> anyhow::Result<Reply> {
+        socket.write_all(&encode_requests(self.login.iter().chain(requests)))?;
         socket.flush()?;
         let (mut decoder, mut input, mut chunk) = (Decoder::default(), BytesMut::new(), [0; 4096]);
         let mut receive = || loop {
@@ -92,10 +97,10 @@ impl Server {
             ensure!(count > 0, "the server closed the connection");
             input.extend_from_slice(chunk.get(..count).unwrap_or_default());
         };
-        if self.login.is_some() {
-            receive()?;
-        }
-        receive()
+        self.login
+            .iter()
+            .chain(requests)
+            .try_fold(Reply::Nil, |_, _| receive())
     }
 
     /// Binds the run to this server's cluster, unless it is bound already. A server that fails the request, as a proxy

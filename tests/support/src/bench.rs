@@ -19,6 +19,8 @@ impl Load {
     pub fn start_with(mut raftline: Command, address: SocketAddr, arguments: &str) -> Load {
         let child = raftline
             .args(["bench", "--json", "--addr", &address.to_string()])
+            // A measurement uses the keys of earlier loads.
+            .args(["--overwrite-keys", "key:"])
             .args(arguments.split_whitespace())
             .stdout(Stdio::piped())
             .spawn();
