@@ -9,15 +9,15 @@ import redis
 from common import HOST, NODES, PORT
 
 
-def split():
-    return subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
+def split(flag):
+    return subprocess.Popen([*sys.argv[1:], flag], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
 
 
 cluster = redis.RedisCluster(HOST, PORT)
 sentinel = redis.Sentinel(NODES)
 master = sentinel.master_for(os.environ["SERVICE"])
 master.mset({"a": 1, "b": 2})
-tool = split()
+tool = split("--check")
 output = tool.communicate()[0]
 assert tool.returncode == 1 and "redis-py on" in output and "WILL STOP WORKING" in output, output
 assert master.mget("a", "b") == [b"1", b"2"]
@@ -27,7 +27,8 @@ for client in [master, *sentinel.sentinels]:
 # Leaves only a connection that has never sent CLUSTER.
 cluster.disconnect_connection_pools()
 acknowledged = cluster.incr("a")
-tool = split()
+assert split("--check").wait() == 0
+tool = split("--yes")
 while tool.poll() is None:
     try:
         acknowledged = cluster.incr("a")

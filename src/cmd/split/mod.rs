@@ -54,7 +54,7 @@ After its checks and a trial copy, the command fences the old shard, which then 
 unavailable until the new shards have their copies. If the command is interrupted, run it again.
 
 Afterwards, only Redis Cluster clients work. The command lists the connected clients, and asks before the fence. Without
-a terminal, it splits an unsharded cluster only if each connected program has loaded the slots.
+a terminal, it needs --yes. --check fails if a connected program may stop working, so a script can run that first.
 
 Examples:
   raftline split --addr a1 --check c1 d1
@@ -144,13 +144,17 @@ async fn get_consent(plan: &mut Plan<'_>, arguments: &Arguments, limit: Duration
     if arguments.yes {
         return Ok(());
     }
-    if arguments.check || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if arguments.check {
         ensure!(
             !breaks_clients,
             "connected clients may stop working: switch them to Cluster mode, or pass --yes"
         );
         return Ok(());
     }
+    ensure!(
+        io::stdin().is_terminal() && io::stderr().is_terminal(),
+        "the old nodes would never serve again, and there is no terminal to ask on; pass --yes"
+    );
     ensure!(
         ask("The old nodes will never serve again. Split?")?,
         "the split was declined"

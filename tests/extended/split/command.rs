@@ -33,7 +33,7 @@ pub(super) fn arguments(shards: &[Cluster], old: usize, parts: &[usize], options
     };
     let start = ["split".into(), "--addr".into(), list(old)].into_iter();
     let options = if options.is_empty() {
-        "--timeout 1m"
+        "--timeout 1m --yes"
     } else {
         options
     };
@@ -437,7 +437,6 @@ fn a_secured_cluster_from_init_is_split_under_writes() {
     };
     meanwhile(2, write, || {
         await_writes();
-        // A writer names no library, so the tool asks for consent if it lists one in the middle of a request.
         let said = it.sh(0, &format!("{split} --yes"));
         assert!(
             said.contains(COMPLETE) && !said.contains("check shard.seeds"),
