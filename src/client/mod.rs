@@ -50,6 +50,7 @@ pub(crate) use acl::password::sha256_hex;
 pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};
 pub(crate) use commands::administration::Shutdown;
+pub(crate) use commands::changes_all_shards;
 pub(crate) use commands::concerns_all_shards;
 pub(crate) use commands::first_key;
 pub(crate) use commands::login::DEFAULT_USER;

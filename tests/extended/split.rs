@@ -52,7 +52,7 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
         let (code, said) = tool(arguments);
         assert_eq!(code, Some(0), "{said}");
     };
-    succeed(&["backup", "--addr", &address, &path("early")]);
+    succeed(&["backup", "--addr", &address, "--slots=8192-16383", &path("early")]);
     let grant = |shard: &Cluster| match shard.call(1, "LEASE GRANT 600000 KEY a") {
         Reply::Integer(id) => id,
         other => panic!("{other:?}"),
@@ -63,7 +63,13 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
     succeed(&["cli", "--addr", &address, "RAFT", "FENCE", "8192-16383"]);
     assert_eq!(waiter.receive().unwrap().code(), Some("CLUSTERDOWN"));
     assert!(shards[1].http(1, "/readyz").contains(" 200 "));
-    succeed(&["backup", "--addr", &address, &path("fenced")]);
+    succeed(&[
+        "backup",
+        "--addr",
+        &address,
+        "--slots=8192-16383",
+        &path("fenced"),
+    ]);
     for (file, option, error) in [
         ("early", "--slots=8192-9000", "RAFT FENCE 8192-16383"),
         ("fenced", "--slots=0-9000", "only slots 8192-16383"),
@@ -132,5 +138,12 @@ fn a_split_keeps_every_key_once_with_rising_fencing_tokens() {
     });
     let (code, said) = tool(&["export", "--addr", &address, &path("old.rdb")]);
     assert!(code == Some(0) && said.contains("current shards"), "{said}");
-    succeed(&["export", "--stale", "--addr", &address, &path("old.rdb")]);
+    succeed(&[
+        "export",
+        "--stale",
+        "--slots=8192-16383",
+        "--addr",
+        &address,
+        &path("old.rdb"),
+    ]);
 }

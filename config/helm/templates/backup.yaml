@@ -94,7 +94,8 @@ spec:
           {{- end }}
             - name: backup
               {{- include "raftline.container" $ | nindent 14 }}
-              args: [backup, --dir, /backups, --keep, {{ quote $.Values.backup.keep }}]
+              {{- $slots := gt (int $.Values.shards) 1 | ternary (printf ", --slots=%s" .slots) "" }}
+              args: [backup, --dir, /backups, --keep, {{ quote $.Values.backup.keep }}{{ $slots }}]
               env:
                 {{- include "raftline.env" $ | nindent 16 }}
                 - name: RAFTLINE_ADDR

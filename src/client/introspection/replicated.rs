@@ -168,6 +168,10 @@ fn find(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.name == name)
 }
 
+pub(in crate::client) fn is_setting(name: &str) -> bool {
+    find(name).is_some()
+}
+
 fn selected(patterns: &[Vec<u8>]) -> impl Iterator<Item = &'static Setting> {
     let globs: Vec<Glob> = patterns.iter().map(|pattern| Glob::new(pattern)).collect();
     SETTINGS

@@ -3,7 +3,7 @@
 //! One node streams a point-in-time view of its state, and each chunk is written as it arrives. Neither side holds a
 //! second copy in memory, and writes continue. With `--data-dir`, the state is rebuilt from a data directory instead.
 
-mod all_shards;
+mod shards;
 
 use std::io::{self, IsTerminal, Stdout};
 use std::num::NonZeroUsize;
@@ -35,8 +35,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 The backup is a consistent, checksummed copy of all keys. It is written under a temporary name, and replaces FILE
 only once it is complete and synced to disk. If FILE is -, it goes to standard output; check the exit code.
 
-A backup holds one shard, that of the first address. With --all-shards, each shard gets a file in --dir, and the files
-have no common instant. If any slots get no backup, the exit code is 1 and --keep deletes nothing.
+With shards, --dir gives each one a file, and the files have no common instant. If any slots get no backup, the exit
+code is 1 and --keep deletes nothing. FILE can hold only one shard, which --slots must name.
 
 With --stale, it needs no quorum. It holds the state after the whole log of the most up-to-date node in --addr, or of
 the stopped node in --data-dir. Writes that reached only other nodes are missing.
@@ -48,7 +48,7 @@ Examples:
   raftline backup --addr 10.0.0.1,10.0.0.2 monday.raftline
   raftline backup - | gzip > monday.raftline.gz
   raftline backup --dir backups --keep 7
-  raftline backup --dir backups --keep 7 --all-shards
+  raftline backup --slots 0-8191 first-shard.raftline
   raftline backup --stale --addr 10.0.0.3 rescued.raftline
   raftline backup --data-dir /var/lib/raftline --until 10m before.raftline
   raftline inspect monday.raftline
@@ -65,8 +65,11 @@ pub(super) struct Arguments {
     /// After a successful backup, delete all but the newest N of this cluster or shard; one from before a loss is kept
     #[arg(long, value_name = "N", requires = "dir")]
     keep: Option<NonZeroUsize>,
-    /// Back up each shard to --dir, or the whole of a cluster without shards
-    #[arg(long, requires = "dir")]
+    /// Back up only the shard with these slots
+    #[arg(long, value_name = "FIRST-LAST", value_parser = SlotRange::from_argument)]
+    slots: Option<SlotRange>,
+    /// The default with --dir; installed backup timers pass it
+    #[arg(long, requires = "dir", conflicts_with = "slots", hide = true)]
     all_shards: bool,
     /// Save a node's own state, without a quorum
     #[arg(long, group = "point", conflicts_with = "dir")]
@@ -81,7 +84,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
-    let addresses = &arguments.nodes.addr;
+    let (addresses, slots) = (&arguments.nodes.addr, arguments.slots);
     let Some(directory) = &arguments.dir else {
         let file = arguments.file.unwrap_or_default();
         if is_stdout(&file) && io::stdout().is_terminal() {
@@ -90,9 +93,16 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
             return Err(Failure::Usage(anyhow!(text)));
         }
         match arguments.data_dir {
-            Some(data_dir) => back_up_directory(&data_dir, arguments.until, &file)?,
-            None if arguments.stale => back_up_survivor(&arguments.nodes, &file)?,
-            None => _ = back_up(&Client::new(&arguments.nodes)?, addresses, Target::File(&file))?,
+            Some(data_dir) => back_up_directory(&data_dir, arguments.until, slots, &file)?,
+            None if arguments.stale => back_up_survivor(&arguments.nodes, slots, &file)?,
+            None => {
+                _ = shards::back_up_one(
+                    &Client::new(&arguments.nodes)?,
+                    addresses,
+                    slots,
+                    Target::File(&file),
+                )?
+            }
         }
         if arguments.stale {
             warn(
@@ -105,9 +115,14 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     let failed = |action| format!("cannot {action} {}", directory.display());
     let target = Directory::create(directory).with_context(|| failed("create"))?;
     let client = Client::new(&arguments.nodes)?;
-    let written = match arguments.all_shards || all_shards::has_replaced_shard(&client, addresses) {
-        true => all_shards::back_up(&client, addresses, &target)?,
-        false => Vec::from_iter(back_up(&client, addresses, Target::Directory(&target))?),
+    let written = match slots {
+        None => shards::back_up_all(&client, addresses, &target)?,
+        Some(_) => Vec::from_iter(shards::back_up_one(
+            &client,
+            addresses,
+            slots,
+            Target::Directory(&target),
+        )?),
     };
     let keep = arguments.keep.map_or(usize::MAX, NonZeroUsize::get);
     Ok(target
@@ -115,20 +130,26 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         .with_context(|| failed("delete old backups in"))?)
 }
 
-fn back_up_survivor(nodes: &NodeArguments, file: &Path) -> Result<(), Failure> {
+fn back_up_survivor(nodes: &NodeArguments, slots: Option<SlotRange>, file: &Path) -> Result<(), Failure> {
     runtime()?.block_on(async {
         let download = survivor::download(nodes, "backup").await?;
-        let saved = save(download, Target::File(file), Wanted::AnyShard).await;
+        let saved = save(download, Target::File(file), Wanted::Named(slots)).await;
         saved.context("no backup was made")?;
         Ok(())
     })
 }
 
 /// Without `until`, writes the state after the last entry.
-fn back_up_directory(data_dir: &Path, until: Option<Until>, file: &Path) -> Result<(), Failure> {
+fn back_up_directory(
+    data_dir: &Path,
+    until: Option<Until>,
+    slots: Option<SlotRange>,
+    file: &Path,
+) -> Result<(), Failure> {
     let spinner = progress::spinner("reading the data directory");
     let store = until.map_or_else(|| load_state(data_dir), |until| state_until(data_dir, until));
     let store = store.context("no backup was made")?;
+    check_slots(store.shard(), slots).context("no backup was made")?;
     let mut writer = Output::begin(file, store.applied())?;
     for chunk in store.view().chunks() {
         writer.write_chunk(&chunk)?;
@@ -199,29 +220,18 @@ enum Target<'a> {
 /// What a node's state must hold. Only the state is certain about that: a node can lag, or be fenced at any moment.
 #[derive(Clone, Copy)]
 enum Wanted {
-    AnyShard,
+    /// The slots in `--slots`, or else all. The shard may be fenced.
+    Named(Option<SlotRange>),
     Unsharded,
     Owner(SlotRange),
 }
 
 impl Wanted {
     fn check(self, found: Option<Shard>) -> anyhow::Result<()> {
-        match (self, found) {
-            (
-                Wanted::AnyShard,
-                Some(Shard {
-                    slots,
-                    is_fenced: true,
-                }),
-            ) => warn(format_args!(
-                "this shard is fenced: the backup lacks all that other shards write to slots {slots}"
-            )),
-            (Wanted::AnyShard, Some(Shard { slots, .. })) if slots != SlotRange::ALL => warn(format_args!(
-                "this backup holds only slots {slots}; --all-shards backs up every shard"
-            )),
-            (Wanted::AnyShard, _) => {}
-            (Wanted::Unsharded, _) => ensure!(found.is_none(), "it has just become a shard; try again"),
-            (Wanted::Owner(slots), _) => ensure!(
+        match self {
+            Wanted::Named(slots) => check_slots(found, slots)?,
+            Wanted::Unsharded => ensure!(found.is_none(), "it has just become a shard; try again"),
+            Wanted::Owner(slots) => ensure!(
                 found == Some(Shard::owning(slots)),
                 "it no longer owns these slots"
             ),
@@ -230,13 +240,22 @@ impl Wanted {
     }
 }
 
-fn back_up(client: &Client, addresses: &[String], target: Target<'_>) -> anyhow::Result<Option<NewBackup>> {
-    client.back_up(
-        addresses,
-        &Affinity::anchored(addresses),
-        target,
-        Wanted::AnyShard,
-    )
+/// Fails unless a state has exactly the slots in `--slots`, or else all.
+pub(super) fn check_slots(found: Option<Shard>, named: Option<SlotRange>) -> anyhow::Result<()> {
+    let Shard { slots, is_fenced } = found.unwrap_or(Shard::owning(SlotRange::ALL));
+    match named {
+        Some(named) => ensure!(slots == named, "this node has slots {slots}, not {named}"),
+        None => ensure!(
+            slots == SlotRange::ALL,
+            "this node has only a part of the keys; to copy only its shard, pass --slots {slots}"
+        ),
+    }
+    if is_fenced {
+        warn(format_args!(
+            "this shard is fenced: the copy lacks all that other shards write to slots {slots}"
+        ));
+    }
+    Ok(())
 }
 
 /// Connects to nodes with the user's credentials. A run has only one, because they may come from a pipe.
@@ -298,8 +317,7 @@ async fn save(
     wanted: Wanted,
 ) -> anyhow::Result<Option<NewBackup>> {
     let bar = progress::bar("backing up", download.chunks);
-    let start = [download.next_chunk().await?, download.next_chunk().await?];
-    let shard = start.iter().flatten().find_map(|chunk| Shard::in_chunk(chunk));
+    let shard = download.shard().await?;
     wanted.check(shard)?;
     let (mut writer, file, backup) = match target {
         Target::File(file) => (Output::begin(file, download.applied)?, file.to_owned(), None),
@@ -309,10 +327,6 @@ async fn save(
             (Output::File(writer), backup.path().to_owned(), Some(backup))
         }
     };
-    for chunk in start.iter().flatten() {
-        writer.write_chunk(chunk)?;
-        bar.inc(1);
-    }
     while let Some(chunk) = download.next_chunk().await? {
         writer.write_chunk(&chunk)?;
         bar.inc(1);

@@ -26,6 +26,7 @@ use tokio::runtime::Runtime;
 
 use super::remote::{Caller, REPLY_MAX_BYTES, Reply, Request, Unreachable, name};
 use super::{DatabaseArgument, Failure, NodeArguments, positive_duration, runtime, warn};
+use all_shards::Reach;
 use feed::Ended;
 use print::Style;
 
@@ -43,6 +44,7 @@ Without COMMAND, reads one command per line from a prompt or standard input. Lin
 Quoting follows the line protocol: \"…\" supports \\n \\r \\t \\\" \\\\ \\xHH, and '…' supports only \\'.
 A failed line does not stop a script, but a line that cannot be sent aborts its transaction.
 After a failed SELECT, commands on keys are not sent until a SELECT succeeds.
+A change of users, functions or replicated settings goes to every shard.
 
 Examples:
   raftline cli                                open a prompt with history, completion and hints
@@ -78,6 +80,9 @@ pub(super) struct Arguments {
     /// Run the command once in each shard
     #[arg(long, requires = "command")]
     all_shards: bool,
+    /// Change users, functions and settings only in the shard of the first address
+    #[arg(long, conflicts_with = "all_shards")]
+    one_shard: bool,
     /// The command and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
@@ -154,6 +159,11 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         caller,
         style,
         is_terminal,
+        reach: if arguments.one_shard {
+            Reach::OneShard
+        } else {
+            Reach::AllShards
+        },
     };
     if is_interactive {
         prompt::run(shell)
@@ -227,12 +237,16 @@ struct Shell {
     style: Style,
     /// Whether standard output is a terminal.
     is_terminal: bool,
+    reach: Reach,
 }
 
 impl Shell {
     /// Runs the single command given on the command line.
     fn one(mut self, args: &[Bytes]) -> Result<(), Failure> {
-        match self.runtime.block_on(execute(&mut self.caller, args, self.style)) {
+        match self
+            .runtime
+            .block_on(execute(&mut self.caller, args, self.style, self.reach))
+        {
             Ok(Done::Success) => self.finish(),
             Ok(Done::Error(text)) if !self.is_terminal => Err(Failure::Work(anyhow!(text))),
             Ok(Done::Error(_)) => Err(Failure::Exit(1)),
@@ -251,7 +265,8 @@ impl Shell {
 }
 
 /// Executes one command and prints its reply or stream.
-async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Done, Stop> {
+async fn execute(caller: &mut Caller, args: &[Bytes], style: Style, reach: Reach) -> Result<Done, Stop> {
+    let mut is_complete = false;
     let mut out = BufWriter::new(io::stdout().lock());
     let reply = if feed::is_stream(args) && !caller.in_transaction() {
         if let Some(slots) = caller
@@ -269,15 +284,7 @@ async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Do
         match ended {
             Ended::Rejected(reply) => reply,
             Ended::Unwritable(error) => return Err(error.into()),
-            Ended::Unreachable(error, Some(again)) => {
-                let place = match caller.database() {
-                    Some(0) | None => String::new(),
-                    Some(database) => format!(" in database {database}"),
-                };
-                return Err(Stop::Unreachable(anyhow!(
-                    "{error}\nTo resume the feed{place}: {again}"
-                )));
-            }
+            Ended::Unreachable(error, Some(again)) => return Err(lost_feed(caller, &error, &again)),
             Ended::Unreachable(error, None) => return Err(error.into()),
         }
     } else if style == Style::Terminal && is_plain_help(args) && !caller.in_transaction() {
@@ -287,12 +294,15 @@ async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Do
             groups => groups,
         }
     } else {
-        caller.call(args).await?
+        let reply;
+        (reply, is_complete) = all_shards::call(caller, args, reach).await?;
+        reply
     };
     style.reply(&reply, print::is_page(args), &mut out)?;
     out.flush()?;
     if let Some(slots) = caller.affinity().slots()
         && reply.code().is_none()
+        && !is_complete
         && all_shards::is_partial(slots, args)
     {
         warn(format_args!(
@@ -303,6 +313,15 @@ async fn execute(caller: &mut Caller, args: &[Bytes], style: Style) -> Result<Do
         Reply::Error(text) => Done::Error(String::from_utf8_lossy(&text).into_owned()),
         _ => Done::Success,
     })
+}
+
+/// `again` is the command that resumes the feed.
+fn lost_feed(caller: &Caller, error: &Unreachable, again: &str) -> Stop {
+    let place = match caller.database() {
+        Some(0) | None => String::new(),
+        Some(database) => format!(" in database {database}"),
+    };
+    Stop::Unreachable(anyhow!("{error}\nTo resume the feed{place}: {again}"))
 }
 
 fn is_plain_help(args: &[Bytes]) -> bool {

@@ -98,7 +98,7 @@ impl Shell {
     fn interruptible(&mut self, args: &[Bytes]) -> Result<(), Failure> {
         let ended = self.runtime.block_on(async {
             tokio::select! {
-                ended = execute(&mut self.caller, args, self.style) => Some(ended),
+                ended = execute(&mut self.caller, args, self.style, self.reach) => Some(ended),
                 _ = tokio::signal::ctrl_c() => None,
             }
         });

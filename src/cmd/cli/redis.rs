@@ -3,6 +3,7 @@
 //! They depend on its conventions, which differ from those of `raftline cli`: one RESP2 connection, no retries, and the
 //! exit code 0 after an error reply. For example, many compose files send `PING` without the server's password.
 
+mod dump;
 mod modes;
 
 use std::env;
@@ -11,24 +12,28 @@ use std::io::{self, IsTerminal, Write};
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use tokio::runtime::Runtime;
 
+use super::all_shards::Reach;
 use super::print::{self, Style};
 use super::{INPUT_MAX_BYTES, SCRIPT_TIME, Shell, TIMEOUT, input, prompt, read_argument};
 use crate::base::address::split_address;
 use crate::base::escape::excerpt;
 use crate::cmd::remote::{Caller, Link, Reply, Request, name, request};
-use crate::cmd::transfer::export;
 use crate::cmd::transfer::redis::{SYSTEM_CA, Url};
 use crate::cmd::{Failure, runtime, tell};
 use crate::net::{Stream, TlsClient, unix};
 
-const SUPPORTED: &str = "-h, -p, -s, -a, -n, -u, -e, -x, --user, --pass, --raw, --no-raw, --no-auth-warning, \
-                         --tls, --insecure, --cacert, --cert, --key, --scan, --pattern, --count, --pipe, --rdb \
-                         and --eval";
+const SUPPORTED: &str = "-h, -p, -s, -a, -n, -u, -t, -c, -r, -i, -e, -x, --user, --pass, --raw, --no-raw, \
+                         --no-auth-warning, --tls, --insecure, --cacert, --cert, --key, --scan, --pattern, --count, \
+                         --pipe, --rdb and --eval";
+
+/// How often `-c` follows `MOVED` for one command.
+const REDIRECTIONS_MAX: u32 = 5;
 
 /// The options that replace the sending of commands.
 enum Mode {
@@ -69,6 +74,14 @@ struct Options {
     user: Option<Bytes>,
     password: Option<Bytes>,
     database: u32,
+    /// `-t`.
+    connect_timeout: Duration,
+    /// `-c`.
+    follows_moved: bool,
+    /// `-r`: how often the command is sent. A negative count has no end.
+    repeats: i64,
+    /// `-i`: the pause between two of them.
+    interval: Duration,
     style: Style,
     /// `-e`.
     fails_on_error: bool,
@@ -91,6 +104,10 @@ impl Options {
             user: None,
             password: password_variable().map(Bytes::from),
             database: 0,
+            connect_timeout: TIMEOUT,
+            follows_moved: false,
+            repeats: 1,
+            interval: Duration::ZERO,
             style: if io::stdout().is_terminal() {
                 Style::Terminal
             } else {
@@ -121,6 +138,13 @@ impl Options {
         let mut value = || rest.next().context("expected a value");
         let text = |value: Bytes| String::from_utf8_lossy(&value).into_owned();
         let path = |value: Bytes| PathBuf::from(OsString::from_vec(value.into()));
+        let seconds = |value: Bytes| {
+            let time = text(value)
+                .parse()
+                .ok()
+                .and_then(|time| Duration::try_from_secs_f64(time).ok());
+            time.context("expected a number of seconds")
+        };
         match flag {
             b"-h" => self.host = text(value()?),
             b"-p" => self.port = text(value()?).parse().ok().context("expected a port")?,
@@ -130,6 +154,14 @@ impl Options {
                     .ok()
                     .context("expected a database number")?
             }
+            b"-t" => {
+                self.connect_timeout = Some(seconds(value()?)?)
+                    .filter(|time| !time.is_zero())
+                    .unwrap_or(TIMEOUT)
+            }
+            b"-c" => self.follows_moved = true,
+            b"-r" => self.repeats = text(value()?).parse().ok().context("expected a count")?,
+            b"-i" => self.interval = seconds(value()?)?,
             b"-a" | b"--pass" => self.password = Some(value()?),
             b"--user" => self.user = Some(value()?),
             b"-u" => self.set_url(&text(value()?))?,
@@ -175,10 +207,7 @@ impl Options {
     }
 
     fn address(&self) -> String {
-        match self.host.contains(':') && !self.host.starts_with('[') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
-        }
+        join_address(&self.host, self.port)
     }
 
     fn login(&self) -> Option<Request> {
@@ -210,7 +239,7 @@ pub(in crate::cmd) fn run(arguments: &[OsString]) -> Result<(), Failure> {
     let mut options = Options::parse(arguments)?;
     let runtime = runtime()?;
     match &options.mode {
-        Some(Mode::Rdb(path)) => return export::to_rdb(connect(&runtime, &options)?, runtime, path),
+        Some(Mode::Rdb(path)) => return Ok(dump::save(&runtime, &options, path)?),
         Some(Mode::Eval(path)) => options.command = modes::eval_request(path, &options.command)?,
         // The prompt needs a port. On a socket, the lines are sent as they are typed.
         None if options.socket.is_some() => {}
@@ -242,10 +271,7 @@ fn output(text: &[u8]) -> Result<()> {
     }
 }
 
-fn connect(runtime: &Runtime, options: &Options) -> Result<Caller> {
-    if options.socket.is_some() {
-        bail!("this option needs a port, not -s");
-    }
+fn open_prompt(runtime: Runtime, options: &Options) -> Result<(), Failure> {
     let (addresses, login) = (vec![options.address()], options.login());
     let connecting = Caller::connect(
         addresses,
@@ -255,30 +281,27 @@ fn connect(runtime: &Runtime, options: &Options) -> Result<Caller> {
         TIMEOUT,
         true,
     );
-    Ok(runtime.block_on(connecting)?)
-}
-
-fn open_prompt(runtime: Runtime, options: &Options) -> Result<(), Failure> {
-    let mut caller = connect(&runtime, options)?;
+    let mut caller = runtime.block_on(connecting)?;
     caller.await_scripts(SCRIPT_TIME);
     prompt::run(Shell {
         runtime,
         caller,
         style: options.style,
         is_terminal: true,
+        reach: Reach::OneShard,
     })
 }
 
-/// Sends the command, or else each line of standard input. Returns `false` if `-e` has met an error reply.
-async fn converse(options: &Options) -> Result<bool> {
+/// Connects, logs in and selects the database.
+async fn open(options: &Options, address: &str) -> Result<Link> {
     let (address, link) = match &options.socket {
         Some(path) => (
             path.display().to_string(),
             unix::connect(path).await.map(Stream::Plain).map(Link::new),
         ),
         None => (
-            options.address(),
-            Link::connect(&options.address(), options.tls.as_ref(), TIMEOUT).await,
+            address.to_owned(),
+            Link::connect(address, options.tls.as_ref(), options.connect_timeout).await,
         ),
     };
     let mut link = link.with_context(|| format!("Could not connect to Redis at {address}"))?;
@@ -296,10 +319,16 @@ async fn converse(options: &Options) -> Result<bool> {
             reply.into_result().context("SELECT failed")?;
         }
     }
+    Ok(link)
+}
+
+/// Sends the command, or else each line of standard input. Returns `false` if `-e` has met an error reply.
+async fn converse(options: &Options) -> Result<bool> {
+    let mut link = open(options, &options.address()).await?;
     match options.mode {
         Some(Mode::Scan) => return modes::scan(&mut link, options).await.map(|()| true),
         Some(Mode::Pipe) => return modes::pipe(&mut link).await,
-        _ if !options.command.is_empty() => return execute(&mut link, &options.command, options).await,
+        _ if !options.command.is_empty() => return repeat(&mut link, options).await,
         _ => {}
     }
     while let Some(line) = input::read_line(&mut io::stdin().lock(), INPUT_MAX_BYTES)? {
@@ -313,6 +342,36 @@ async fn converse(options: &Options) -> Result<bool> {
         }
     }
     Ok(true)
+}
+
+async fn repeat(link: &mut Link, options: &Options) -> Result<bool> {
+    for count in (0..).take_while(|count| *count != options.repeats) {
+        if count > 0 && !options.interval.is_zero() {
+            tokio::time::sleep(options.interval).await;
+        }
+        if !execute(link, &options.command, options).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The address in the error `MOVED slot host:port`, whose host has no brackets.
+fn new_owner(reply: &Reply) -> Option<String> {
+    let Reply::Error(text) = reply else { return None };
+    let (_, address) = str::from_utf8(text)
+        .ok()?
+        .strip_prefix("MOVED ")?
+        .split_once(' ')?;
+    let (host, port) = address.rsplit_once(':')?;
+    Some(join_address(host, port.parse().ok()?))
+}
+
+fn join_address(host: &str, port: u16) -> String {
+    match host.contains(':') && !host.starts_with('[') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
 }
 
 /// Prints the reply, and the messages that follow a subscription.
@@ -329,6 +388,13 @@ async fn execute(link: &mut Link, command: &Request, options: &Options) -> Resul
         }
         reply => reply?,
     };
+    for _ in 0..REDIRECTIONS_MAX {
+        let Some(address) = new_owner(&reply).filter(|_| options.follows_moved) else {
+            break;
+        };
+        *link = open(options, &address).await?;
+        reply = link.call(command, None).await?;
+    }
     loop {
         let is_error = reply.code().is_some();
         if is_error && options.fails_on_error {

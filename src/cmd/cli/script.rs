@@ -38,7 +38,7 @@ pub(super) fn run(mut shell: Shell, mut source: impl BufRead) -> Result<(), Fail
             Ok(args) if args.is_empty() => continue,
             Ok(args) => shell
                 .runtime
-                .block_on(execute(&mut shell.caller, &args, shell.style)),
+                .block_on(execute(&mut shell.caller, &args, shell.style, shell.reach)),
             Err(error) => reject(&mut shell, &line, error),
         };
         commands += 1;

@@ -414,10 +414,9 @@ impl Cluster {
         let directory = node.directory();
         let backup = format!(
             "# For raftline-backup.service.\nRAFTLINE_ADDR={}\nRAFTLINE_CA=/etc/raftline/{CERTIFICATE_FILE}\n\
-             RAFTLINE_USER=backup\nRAFTLINE_PASSWORD={}\n{}",
+             RAFTLINE_USER=backup\nRAFTLINE_PASSWORD={}\n",
             node.host.client(),
             self.backup_password,
-            node.slots.map_or("", |_| "OPTIONS=--all-shards\n")
         );
         files.add(&node.configuration_file(), self.configuration(node));
         files.add(&format!("{directory}/backup.env"), backup);

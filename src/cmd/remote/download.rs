@@ -1,5 +1,6 @@
 //! Reads the reply to `RAFT BACKUP`, one chunk at a time.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -7,6 +8,7 @@ use bytes::Bytes;
 
 use super::link::{Link, Request};
 use super::resp::{Head, Reply};
+use crate::kv::Shard;
 
 /// The user may not take a backup.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +22,8 @@ pub(in crate::cmd) struct Download {
     pub(in crate::cmd) keys: u64,
     /// The number of chunks that have not been read.
     pub(in crate::cmd) chunks: u64,
+    /// Those of them that have been received.
+    ahead: VecDeque<Bytes>,
 }
 
 impl Download {
@@ -45,9 +49,19 @@ impl Download {
                 applied: applied.unsigned_abs(),
                 keys: keys.unsigned_abs(),
                 chunks,
+                ahead: VecDeque::new(),
             }),
             _ => bail!(UNEXPECTED),
         }
+    }
+
+    /// The shard whose state this is, which one of the first two chunks names. Call it before any chunk is read.
+    pub(in crate::cmd) async fn shard(&mut self) -> Result<Option<Shard>> {
+        while (self.ahead.len() as u64) < self.chunks.min(2) {
+            let chunk = self.receive().await?;
+            self.ahead.push_back(chunk);
+        }
+        Ok(self.ahead.iter().find_map(|chunk| Shard::in_chunk(chunk)))
     }
 
     pub(in crate::cmd) async fn next_chunk(&mut self) -> Result<Option<Bytes>> {
@@ -55,9 +69,16 @@ impl Download {
             return Ok(None);
         }
         self.chunks -= 1;
+        match self.ahead.pop_front() {
+            Some(chunk) => Ok(Some(chunk)),
+            None => self.receive().await.map(Some),
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Bytes> {
         let reply = self.link.receive(Some(Download::TIMEOUT)).await;
         match reply.context("the transfer was interrupted")?.into_result()? {
-            Reply::Value(chunk) => Ok(Some(chunk)),
+            Reply::Value(chunk) => Ok(chunk),
             _ => bail!("the node sent an invalid backup chunk"),
         }
     }

@@ -3,7 +3,8 @@
 //! `caller` chooses the node for each command and retries it on others, and `affinity` checks that they all belong to
 //! one cluster. `link` is a connection, `resp` encodes requests and decodes replies, and `convert` turns replies into
 //! the types that a subcommand expects. The load generator uses `skip` instead, which finds the end of a reply without
-//! decoding it. `shards` lists the shards, `download` reads a backup, and `http` talks to the admin port.
+//! decoding it. `shards` lists the shards, `download` reads a backup, `replication` an RDB file, and `http` talks to
+//! the admin port.
 
 mod affinity;
 mod caller;
@@ -11,6 +12,7 @@ mod convert;
 mod download;
 pub(super) mod http;
 mod link;
+pub(super) mod replication;
 mod resp;
 mod shards;
 mod skip;

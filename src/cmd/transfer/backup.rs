@@ -70,10 +70,13 @@ impl Summary {
         }
     }
 
-    pub(super) fn report_left_behind(&self) {
+    pub(super) fn report_import(&self) {
         if self.is_importing {
             warn(held::UNFINISHED);
         }
+    }
+
+    pub(super) fn report_left_behind(&self) {
         if !self.left_behind.is_empty() {
             warn(format_args!("not copied: {}", self.left_behind.join(", ")));
         }

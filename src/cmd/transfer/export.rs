@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use indicatif::ProgressBar;
 use tokio::runtime::Runtime;
@@ -23,8 +23,9 @@ use super::scan::scan;
 use super::server::{Cluster, Server, Unavailable, databases_with_keys, significant_skew_ms};
 use super::tally::{Tally, keys};
 use super::{backup, held, jsonl};
-use crate::cmd::backup::is_stdout;
-use crate::cmd::remote::{Caller, Download, Reply, request};
+use crate::base::slot::SlotRange;
+use crate::cmd::backup::{check_slots, is_stdout};
+use crate::cmd::remote::{BackupDenied, Download, Reply, request};
 use crate::cmd::{
     DatabaseArgument, Failure, NodeArguments, positive_duration, progress, runtime, survivor, tell, warn,
 };
@@ -40,11 +41,13 @@ type Sink<'a> = &'a mut dyn FnMut(Record) -> Result<()>;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The export has every key's database, type, value and expiry, and the function libraries. Writes continue while it
-runs. An RDB file and a copy in Redis are point-in-time copies if the user may run RAFT BACKUP; JSON Lines are not.
-A file is replaced only once the export is complete. Shards are read one after the other.
+runs, and it holds one revision. The user needs +raft|backup, or else --scan. A file is replaced only once the export
+has ended. Shards are read one after the other, each at its own revision.
 
-With --stale, the export needs no quorum. It reads the same state as `raftline backup --stale`, so the user must be
-allowed to run RAFT BACKUP.
+Skipped keys are reported on standard error. The exit code is then 1, unless they have expired or Redis has them with
+the same value.
+
+With --stale, the export needs no quorum. It reads the same state as `raftline backup --stale`.
 
 Examples:
   raftline export keys.jsonl
@@ -52,7 +55,7 @@ Examples:
   raftline export --format rdb dump.rdb
   raftline export redis://10.0.0.9:6379                  all databases; the password is read from REDISCLI_AUTH
   raftline export --db 1 redis://10.0.0.9:6379/2         from database 1 to database 2")]
-#[command(mut_arg("db", |db| db.help("Export only this database [default: all that the user may use]")))]
+#[command(mut_arg("db", |db| db.help("Export only this database [default: all]")))]
 pub(in crate::cmd) struct Arguments {
     #[command(flatten)]
     nodes: NodeArguments,
@@ -70,6 +73,12 @@ pub(in crate::cmd) struct Arguments {
     /// Export the state of the most up-to-date node in --addr, without a quorum
     #[arg(long)]
     stale: bool,
+    /// With --stale, confirm that the export holds only the shard with these slots
+    #[arg(long, value_name = "FIRST-LAST", requires = "stale", value_parser = SlotRange::from_argument)]
+    slots: Option<SlotRange>,
+    /// Read the keys that the user may access, each at another time; writes meanwhile can make the copy inconsistent
+    #[arg(long, conflicts_with = "stale")]
+    scan: bool,
     /// Replace existing keys in Redis instead of skipping them
     #[arg(long)]
     overwrite: bool,
@@ -132,20 +141,17 @@ impl Origin {
     fn open(arguments: &Arguments) -> Result<Vec<Origin>, Failure> {
         if arguments.stale {
             let runtime = runtime()?;
-            let download = runtime.block_on(survivor::download(&arguments.nodes, "export"))?;
+            let mut download = runtime.block_on(survivor::download(&arguments.nodes, "export"))?;
+            check_slots(runtime.block_on(download.shard())?, arguments.slots)?;
             return Ok(vec![Origin::Survivor(Box::new(download), runtime)]);
         }
-        Origin::with_quorum(Cluster::connect_within(
-            &arguments.nodes,
-            "export",
-            arguments.timeout,
-        )?)
-    }
-
-    fn with_quorum(clusters: Vec<Cluster>) -> Result<Vec<Origin>, Failure> {
         let mut origins = Vec::new();
-        for mut cluster in clusters {
-            cluster.call(&request!["READ", "quorum"])?;
+        for mut cluster in Cluster::connect_within(&arguments.nodes, "export", arguments.timeout)? {
+            // A backup always needs a quorum, and its user may lack this command.
+            let mode = cluster.try_call(&request!["READ", "quorum"])?;
+            if arguments.scan {
+                mode.into_result()?;
+            }
             is_empty(&mut cluster)?;
             origins.push(Origin::Cluster(Box::new(cluster)));
         }
@@ -168,6 +174,9 @@ struct Source<'a> {
     /// `None` for all.
     database: Option<u32>,
     leased_ttl: Option<Duration>,
+    scans: bool,
+    /// Whether to name what the cluster has besides keys, for a user who moves to Redis.
+    is_for_redis: bool,
     tally: Tally,
     /// The revision of the last origin that was read from a backup.
     stamp: Option<Stamp>,
@@ -175,38 +184,30 @@ struct Source<'a> {
 
 pub(in crate::cmd) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let url = arguments.url().context("export").map_err(Failure::Usage)?;
-    let source = Source {
+    let mut source = Source {
         origins: Origin::open(arguments).map_err(|failure| failure.context("nothing was exported"))?,
         prefix: arguments.prefix.as_deref().unwrap_or_default().as_bytes(),
         database: arguments.database.db,
         leased_ttl: arguments.leased_ttl,
+        scans: arguments.scan,
+        is_for_redis: url.is_some() || arguments.format == Some(Format::Rdb),
         tally: Tally::default(),
         stamp: None,
     };
-    if let Some(url) = url {
-        return to_server(source, &url, arguments);
+    match url {
+        Some(url) => to_server(&mut source, &url, arguments)?,
+        None => to_path(&mut source, arguments.format, &arguments.target)?,
     }
-    let (path, format) = (&arguments.target, arguments.format);
+    match source.tally.is_complete() {
+        true => Ok(()),
+        false => Err(anyhow!("the export is incomplete; see the report above").into()),
+    }
+}
+
+fn to_path(source: &mut Source<'_>, format: Option<Format>, path: &Path) -> Result<(), Failure> {
     if format.is_none() && path.extension().is_some_and(|extension| extension == "rdb") {
         warn("this file gets JSON Lines; for a file that Redis loads, pass --format rdb");
     }
-    to_path(source, format, path)
-}
-
-/// `redis-cli --rdb`.
-pub(in crate::cmd) fn to_rdb(caller: Caller, runtime: Runtime, path: &Path) -> Result<(), Failure> {
-    let source = Source {
-        origins: Origin::with_quorum(Cluster::discover(caller, runtime)?)?,
-        prefix: b"",
-        database: None,
-        leased_ttl: None,
-        tally: Tally::default(),
-        stamp: None,
-    };
-    to_path(source, Some(Format::Rdb), path)
-}
-
-fn to_path(source: Source<'_>, format: Option<Format>, path: &Path) -> Result<(), Failure> {
     let streamed = if is_stdout(path) {
         to_file(source, format, io::stdout().lock())
     } else if path.exists() && !path.is_file() {
@@ -217,16 +218,17 @@ fn to_path(source: Source<'_>, format: Option<Format>, path: &Path) -> Result<()
         let summary = summary.with_context(|| format!("cannot export to {}", path.display()))?;
         return tell(format_args!("{}: {summary}", path.display()));
     };
-    match streamed {
-        Err(error) if error.downcast_ref().map(io::Error::kind) != Some(io::ErrorKind::BrokenPipe) => {
-            Err(Failure::Work(error.context("the export is incomplete")))
+    match streamed.context("the export is incomplete") {
+        // A reader such as `head` needs no message.
+        Err(error) if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::BrokenPipe) => {
+            Err(Failure::Exit(1))
         }
-        _ => Ok(()),
+        result => Ok(result.map(drop)?),
     }
 }
 
 /// Writes a private temporary file, and renames it once it is durable.
-fn replace(path: &Path, write: impl FnOnce(File) -> Result<String>) -> Result<String> {
+pub(in crate::cmd) fn replace<T>(path: &Path, write: impl FnOnce(File) -> Result<T>) -> Result<T> {
     let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
     let mut temporary = path.clone().into_os_string();
     temporary.push(format!(".{}.tmp", std::process::id()));
@@ -248,7 +250,7 @@ fn replace(path: &Path, write: impl FnOnce(File) -> Result<String>) -> Result<St
 }
 
 /// Returns a summary of what it wrote.
-fn to_file(mut source: Source<'_>, format: Option<Format>, out: impl Write + IsTerminal) -> Result<String> {
+fn to_file(source: &mut Source<'_>, format: Option<Format>, out: impl Write + IsTerminal) -> Result<String> {
     let counter = if out.is_terminal() {
         ProgressBar::hidden()
     } else {
@@ -256,8 +258,8 @@ fn to_file(mut source: Source<'_>, format: Option<Format>, out: impl Write + IsT
     };
     let out = BufWriter::with_capacity(64 << 10, out);
     let libraries = match format {
-        Some(Format::Rdb) => write_rdb(&mut source, out, &counter)?,
-        Some(Format::Jsonl) | None => write_lines(&mut source, out, &counter)?,
+        Some(Format::Rdb) => write_rdb(source, out, &counter)?,
+        Some(Format::Jsonl) | None => write_lines(source, out, &counter)?,
     };
     let count = counter.position();
     counter.finish_and_clear();
@@ -267,7 +269,7 @@ fn to_file(mut source: Source<'_>, format: Option<Format>, out: impl Write + IsT
 
 /// Returns the number of libraries.
 fn write_lines(source: &mut Source<'_>, mut out: impl Write, counter: &ProgressBar) -> Result<usize> {
-    let libraries = source.read_each(Source::scan, &mut |record| {
+    let libraries = source.read_each(Source::read, &mut |record| {
         counter.inc(u64::from(!record.more));
         let chunks = record.into_chunks();
         Ok(chunks
@@ -304,11 +306,11 @@ fn write_rdb(source: &mut Source<'_>, out: impl Write, counter: &ProgressBar) ->
     Ok(libraries.len())
 }
 
-fn to_server(mut source: Source<'_>, url: &Url, arguments: &Arguments) -> Result<(), Failure> {
+fn to_server(source: &mut Source<'_>, url: &Url, arguments: &Arguments) -> Result<(), Failure> {
     if url.database().is_some() {
         source.database = Some(arguments.database.or_zero());
     }
-    let mut writer = open_server(&mut source, url, arguments)
+    let mut writer = open_server(source, url, arguments)
         .with_context(|| format!("Redis at {}", url.address()))
         .context("nothing was exported")?;
     let ours = source
@@ -331,6 +333,9 @@ fn to_server(mut source: Source<'_>, url: &Url, arguments: &Arguments) -> Result
     let result = result.and_then(|libraries| writer.flush().and_then(|()| writer.load_libraries(&libraries)));
     counter.finish_and_clear();
     source.tally.report();
+    if !writer.is_complete() {
+        source.tally.mark_incomplete();
+    }
     let exported = keys(writer.close());
     let libraries = result.with_context(|| format!("the export stopped after {exported}"))?;
     tell(format_args!("exported {exported}{}", and_libraries(libraries)))
@@ -362,14 +367,18 @@ impl Source<'_> {
         read: impl Fn(&mut Self, &mut Origin, Sink<'_>) -> Result<Vec<Library>>,
         sink: Sink<'_>,
     ) -> Result<Vec<Library>> {
-        let mut libraries = Vec::new();
+        let (mut libraries, mut agree) = (Vec::new(), true);
         for mut origin in std::mem::take(&mut self.origins) {
-            library::merge(&mut libraries, read(self, &mut origin, sink)?);
+            agree &= library::merge(&mut libraries, read(self, &mut origin, sink)?);
         }
-        Ok(self.keep_if_whole(libraries))
+        let libraries = self.keep_if_whole(libraries);
+        if !agree && !libraries.is_empty() {
+            self.tally.mark_incomplete();
+        }
+        Ok(libraries)
     }
 
-    /// Passes on what Redis can hold, from one revision if the user may take a backup. Returns the libraries.
+    /// Passes on what Redis can hold. Returns the libraries.
     fn read_for_redis(&mut self, origin: &mut Origin, sink: Sink<'_>) -> Result<Vec<Library>> {
         let now_ms = unix_ms().saturating_add_signed(origin.clock_offset_ms()?.unwrap_or(0));
         let lease_end = self
@@ -387,20 +396,24 @@ impl Source<'_> {
             }
             Ok(())
         };
-        let libraries = match self.read_revision(origin, &mut convert)? {
-            Some(libraries) => libraries,
-            None => {
-                let note = "this is not a point-in-time copy, because the user may not run RAFT BACKUP";
-                self.tally.note(note.into());
-                self.scan(origin, &mut convert)?
-            }
-        };
+        let libraries = self.read(origin, &mut convert)?;
         leased.report();
+        if !leased.is_complete() {
+            self.tally.mark_incomplete();
+        }
         Ok(libraries)
     }
 
-    /// Passes on the keys of one revision. Returns the libraries, or `None` if the user may not take a backup.
-    fn read_revision(&mut self, origin: &mut Origin, sink: Sink<'_>) -> Result<Option<Vec<Library>>> {
+    /// Passes on the keys. Returns the libraries.
+    fn read(&mut self, origin: &mut Origin, sink: Sink<'_>) -> Result<Vec<Library>> {
+        match origin {
+            Origin::Cluster(cluster) if self.scans => self.scan(cluster, sink),
+            _ => self.read_revision(origin, sink),
+        }
+    }
+
+    /// Passes on the keys of one revision. Returns the libraries.
+    fn read_revision(&mut self, origin: &mut Origin, sink: Sink<'_>) -> Result<Vec<Library>> {
         let (prefix, only) = (self.prefix, self.database);
         let mut select = |record: Record| {
             let is_wanted = record.key.starts_with(prefix) && only.is_none_or(|only| only == record.database);
@@ -408,10 +421,13 @@ impl Source<'_> {
         };
         let summary = match origin {
             Origin::Cluster(cluster) => {
-                only.map_or(Ok(()), |database| cluster.select(database))?;
-                let Some((mut download, runtime)) = cluster.back_up()? else {
-                    return Ok(None);
-                };
+                // This only checks that the database exists, so the user may lack the command.
+                if let Some(Err(error)) = only.map(|database| cluster.select(database))
+                    && !matches!(error.downcast_ref(), Some(Unavailable::Denied(_)))
+                {
+                    return Err(error);
+                }
+                let (mut download, runtime) = cluster.back_up().map_err(suggest_scan)?;
                 let summary = backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?;
                 let owned = summary
                     .shard
@@ -425,23 +441,21 @@ impl Source<'_> {
                 summary
             }
             Origin::Survivor(download, runtime) => {
-                let summary = backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?;
-                summary.report_other_shards();
-                summary
+                backup::read(|| runtime.block_on(download.next_chunk()), &mut select)?
             }
         };
-        summary.report_left_behind();
+        summary.report_import();
+        if self.is_for_redis {
+            summary.report_left_behind();
+        }
         self.stamp = summary.stamp;
-        Ok(Some(summary.libraries))
+        Ok(summary.libraries)
     }
 
     /// Passes on the keys that the user may read, each as it is when its turn comes. Returns the libraries.
-    fn scan(&mut self, origin: &mut Origin, sink: Sink<'_>) -> Result<Vec<Library>> {
-        let Origin::Cluster(cluster) = origin else {
-            return self.read_revision(origin, sink).map(Option::unwrap_or_default);
-        };
+    fn scan(&mut self, cluster: &mut Cluster, sink: Sink<'_>) -> Result<Vec<Library>> {
         let (prefix, tally) = (self.prefix, &mut self.tally);
-        let is_importing = held::is_importing(&mut **cluster)?;
+        let is_importing = held::is_importing(cluster)?;
         if is_importing {
             warn(held::UNFINISHED);
         }
@@ -464,7 +478,7 @@ impl Source<'_> {
                 sink(record)
             })
         })?;
-        library::read_all(&mut **cluster)
+        library::read_all(cluster)
     }
 
     fn keep_if_whole(&self, mut libraries: Vec<Library>) -> Vec<Library> {
@@ -477,6 +491,16 @@ impl Source<'_> {
             }
         }
         libraries
+    }
+}
+
+fn suggest_scan(error: anyhow::Error) -> anyhow::Error {
+    match error.is::<BackupDenied>() {
+        true => anyhow!(
+            "{error}\nan export of one revision needs +raft|backup and all keys; to read this user's keys at \
+             different times instead, pass --scan"
+        ),
+        false => error,
     }
 }
 

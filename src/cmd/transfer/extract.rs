@@ -164,6 +164,7 @@ impl Destination<'_> {
     fn loader(&self, dry_run: bool) -> Result<Loader> {
         let policy = Policy {
             overwrite: self.overwrite,
+            compares: false,
             dry_run,
             leased_ttl: self.leased_ttl,
         };

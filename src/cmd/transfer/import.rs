@@ -34,7 +34,8 @@ use crate::storage::fs::FrozenFs;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A file is validated completely before anything is written. Each key is written atomically, so an interrupted import
-can be run again. Skipped keys are reported on standard error.
+can be run again. Skipped keys are reported on standard error. The exit code is then 1, unless they have expired or
+the cluster has them with the same value.
 
 Keys keep their database number, except that the database named in a URL goes to database 0. With --db N, only
 database N is written: it receives the source's only database, or else the source's database N.
@@ -102,6 +103,11 @@ impl Arguments {
     fn prefix(&self) -> &[u8] {
         self.prefix.as_deref().unwrap_or_default().as_bytes()
     }
+
+    /// Whether the function libraries are imported too.
+    fn has_libraries(&self) -> bool {
+        self.database.db.is_none() && self.prefix.is_none()
+    }
 }
 
 enum Input {
@@ -167,6 +173,7 @@ impl Source {
     ) -> anyhow::Result<Loaders> {
         let policy = Policy {
             overwrite: arguments.overwrite,
+            compares: !arguments.overwrite,
             dry_run: arguments.dry_run,
             leased_ttl: arguments.leased_ttl,
         };
@@ -289,7 +296,7 @@ fn import_once(arguments: &Arguments) -> Result<(), Failure> {
     let result = copy(&mut source, &routes, arguments, &mut loader, &mut tally).and_then(|mut libraries| {
         // Slots may have moved meanwhile.
         note = source.caveat(arguments)?.or(note.take());
-        if arguments.database.db.is_some() || arguments.prefix.is_some() {
+        if !arguments.has_libraries() {
             for skipped in libraries.drain(..) {
                 library::report_skipped(&skipped, "only an import without --db and --prefix has it");
             }
@@ -304,21 +311,22 @@ fn import_once(arguments: &Arguments) -> Result<(), Failure> {
         Ok(count)
     });
     tally.report();
+    let is_complete = routes == wanted && tally.is_complete() && loader.0.iter().all(Loader::is_complete);
     let imported = keys(loader.close());
     let libraries = result.with_context(|| match arguments.dry_run {
         true => "the import would fail".into(),
         false => format!("the import stopped after {imported}"),
     })?;
-    let verb = if arguments.dry_run {
-        "would import"
-    } else {
-        "imported"
+    let (verb, tense) = match arguments.dry_run {
+        true => ("would import", "would be"),
+        false => ("imported", "is"),
     };
-    tell(format_args!(
-        "{verb} {imported}{}{}",
-        and_libraries(libraries),
-        note.unwrap_or_default()
-    ))
+    let (libraries, note) = (and_libraries(libraries), note.unwrap_or_default());
+    tell(format_args!("{verb} {imported}{libraries}{note}"))?;
+    match is_complete {
+        true => Ok(()),
+        false => Err(anyhow!("the import {tense} incomplete; see the report above").into()),
+    }
 }
 
 fn open(arguments: &Arguments) -> Result<(Source, Routes), Failure> {
@@ -457,10 +465,10 @@ fn copy(
         Source::Redis { masters, .. } => {
             let mut libraries = Vec::new();
             for master in masters {
-                library::merge(
-                    &mut libraries,
-                    copy_master(master, routes, arguments, loader, tally)?,
-                );
+                let own = copy_master(master, routes, arguments, loader, tally)?;
+                if !library::merge(&mut libraries, own) && arguments.has_libraries() {
+                    tally.mark_incomplete();
+                }
             }
             libraries
         }
@@ -523,6 +531,7 @@ fn copy_file(
             let summary = backup::read_file(reader, &mut load)?;
             bar.finish_and_clear();
             summary.report_other_shards();
+            summary.report_import();
             summary.report_left_behind();
             Ok(summary.libraries)
         }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::record::quoted;
 use super::server::{Fields, Server};
-use crate::cmd::remote::{Request, request};
+use crate::cmd::remote::{Reply, Request, request};
 use crate::cmd::warn;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +36,16 @@ pub(super) fn read_all(server: &mut dyn Server) -> Result<Vec<Library>> {
         }
         _ => {}
     }
+    parse_list(reply)
+}
+
+/// The libraries of a target, as far as the user may read their code.
+pub(super) fn present(target: &mut dyn Server) -> Result<Vec<Library>> {
+    let reply = target.read(request!["FUNCTION", "LIST", "WITHCODE"])?;
+    Ok(parse_list(reply).unwrap_or_default())
+}
+
+fn parse_list(reply: Reply) -> Result<Vec<Library>> {
     let library = |reply| {
         let mut fields = Fields::new(reply)?;
         Ok(Library {

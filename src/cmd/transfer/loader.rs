@@ -13,6 +13,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::capacity::Need;
+use super::compare::{self, DIFFERENT, Digest, EQUAL};
 use super::library::{self, Library};
 use super::record::{Record, quoted, unix_ms, weight};
 use super::senders::{Outcome, Senders, Transaction};
@@ -29,13 +30,16 @@ const BATCH_BYTES: usize = 128 << 10;
 /// The latest expiry that a command accepts, in 146 million years. Redis and relative TTLs can exceed it.
 pub(super) const EXPIRY_MAX_MS: u64 = i64::MAX as u64 / 2;
 
-pub(super) const EXISTS: &str = "already present; see --overwrite";
+const EXISTS: &str = "already present; see --overwrite";
+const EMPTY: &str = "empty collection";
 pub(super) const EXPIRED: &str = "expired";
 pub(super) const OBSTACLES: &str = "see the keys and databases that cannot be imported";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Policy {
     pub overwrite: bool,
+    /// Whether a key that exists is read, to tell whether it has the same value.
+    pub compares: bool,
     pub dry_run: bool,
     pub leased_ttl: Option<Duration>,
 }
@@ -46,11 +50,11 @@ enum Step {
     /// Returns 0 if the staging key is gone.
     Refresh,
     /// Returns nil or 0 if the key exists.
-    Publish,
+    Publish(Digest),
     /// The last command of a merge.
     Merge,
     /// `EXISTS` in a dry run, for a key that needs this memory.
-    Probe(Need),
+    Probe(Need, Digest),
 }
 
 /// The key and the meaning of each command in a batch.
@@ -88,6 +92,10 @@ pub(super) struct Loader {
     need: Need,
     total_need: Need,
     current: Current,
+    /// Of the current key, if the policy compares.
+    digest: Digest,
+    /// The keys of the latest batch that exist, and have yet to be compared.
+    present: Vec<(Bytes, Digest)>,
     /// A staging key that outlives its transaction.
     staged: Option<Staging>,
     /// Whether the staged hash has a field that keeps it from vanishing when its other fields expire.
@@ -128,6 +136,8 @@ impl Loader {
             need: Need::default(),
             total_need: Need::default(),
             current: Current::Empty,
+            digest: Digest::default(),
+            present: Vec::new(),
             staged: None,
             has_placeholder: false,
             marker: None,
@@ -187,6 +197,9 @@ impl Loader {
 
     pub(super) fn load(&mut self, record: Record) -> Result<()> {
         self.select(record.database)?;
+        if self.policy.compares {
+            self.digest.add(&record, self.now_ms());
+        }
         for chunk in self.split(record) {
             if self.current != Current::Skipped {
                 self.load_chunk(&chunk)?;
@@ -194,6 +207,7 @@ impl Loader {
             if !chunk.more {
                 (self.current, self.has_placeholder, self.key_need) =
                     (Current::Empty, false, Need::default());
+                self.digest = Digest::default();
             }
             if self.batch_bytes >= BATCH_BYTES {
                 self.send()?;
@@ -232,16 +246,24 @@ impl Loader {
         self.has_conflicts
     }
 
-    /// Counts a key as skipped, once for all its chunks.
+    /// See [`Tally::is_complete`]. All batches must be acknowledged.
+    pub(super) fn is_complete(&self) -> bool {
+        self.tally.is_complete()
+    }
+
+    /// Counts a key that is not to be imported, once for all its chunks.
     pub(super) fn omit(&mut self, record: &Record, reason: &str) {
         if !record.more {
-            self.tally.skip(&record.key, reason);
+            self.tally.omit(&record.key, reason);
         }
     }
 
     fn load_chunk(&mut self, chunk: &Record) -> Result<()> {
         if let Some(reason) = self.reason_to_skip(chunk) {
-            self.tally.skip(&chunk.key, reason);
+            match reason {
+                EXPIRED | EMPTY => self.tally.omit(&chunk.key, reason),
+                _ => self.tally.skip(&chunk.key, reason),
+            }
             self.current = Current::Skipped;
             if let Some(staging) = self.staged.take() {
                 self.queue(chunk, Step::Prepare, staging.command("DEL"));
@@ -270,7 +292,9 @@ impl Loader {
     }
 
     fn reason_to_skip(&self, chunk: &Record) -> Option<&'static str> {
-        if chunk.check_limits(SizeLimits::at(self.level)).is_err() {
+        if chunk.expires_at_ms.is_some_and(|time| time <= self.now_ms()) && !chunk.leased {
+            Some(EXPIRED)
+        } else if chunk.check_limits(SizeLimits::at(self.level)).is_err() {
             Some("key or value outside the size limits")
         } else if self.level < FeatureLevel::V3
             && !(chunk.parts.is_empty() && chunk.field_expiries.is_empty())
@@ -278,10 +302,8 @@ impl Loader {
             Some("streams and field TTLs need an upgrade of the cluster")
         } else if chunk.leased {
             Some("attached to a lease; see --leased-ttl")
-        } else if chunk.expires_at_ms.is_some_and(|time| time <= self.now_ms()) {
-            Some(EXPIRED)
         } else if self.current == Current::Empty && chunk.is_empty() && !chunk.more {
-            Some("empty collection")
+            Some(EMPTY)
         } else {
             None
         }
@@ -291,7 +313,7 @@ impl Loader {
         self.key_need += Need::of(chunk);
         if !chunk.more {
             self.total_need += self.key_need;
-            let step = Step::Probe(self.key_need);
+            let step = Step::Probe(self.key_need, self.digest);
             self.queue(chunk, step, request!["EXISTS", chunk.key.clone()]);
         }
     }
@@ -306,7 +328,7 @@ impl Loader {
         if !self.policy.overwrite {
             set.push("NX".into());
         }
-        self.queue(record, Step::Publish, set);
+        self.queue(record, Step::Publish(self.digest), set);
     }
 
     /// It differs for different keys.
@@ -357,7 +379,7 @@ impl Loader {
         self.prepare(last, staging.complete(last, self.has_placeholder));
         self.queue(
             last,
-            Step::Publish,
+            Step::Publish(self.digest),
             staging.rename(&last.key, self.policy.overwrite),
         );
         match (self.policy.overwrite, is_shard) {
@@ -453,12 +475,13 @@ impl Loader {
             self.count(&key, step, reply)
                 .with_context(|| format!("cannot import {}", quoted(&key)))?;
         }
+        compare::report_present(&mut self.cluster, &take(&mut self.present), &mut self.tally);
         Ok(())
     }
 
-    fn count(&mut self, key: &[u8], step: Step, reply: Reply) -> Result<()> {
+    fn count(&mut self, key: &Bytes, step: Step, reply: Reply) -> Result<()> {
         if has_expired(&reply) {
-            self.tally.skip(key, EXPIRED);
+            self.tally.omit(key, EXPIRED);
             return Ok(());
         }
         if reply.code() == Some(b"NOPERM") {
@@ -472,18 +495,25 @@ impl Loader {
         match step {
             Step::Prepare => {}
             Step::Refresh => ensure!(!is_zero, "its staging key expired or was deleted"),
-            Step::Publish if is_zero => {
+            Step::Publish(digest) if is_zero => {
                 self.has_conflicts = true;
-                self.tally.skip(key, EXISTS);
+                self.count_present(key, digest);
             }
-            Step::Probe(_) if !is_zero && !self.policy.overwrite => self.tally.skip(key, EXISTS),
-            Step::Probe(need) if is_zero => {
+            Step::Probe(_, digest) if !is_zero && !self.policy.overwrite => self.count_present(key, digest),
+            Step::Probe(need, _) if is_zero => {
                 self.need += need;
                 self.imported += 1;
             }
-            Step::Publish | Step::Merge | Step::Probe(_) => self.imported += 1,
+            Step::Publish(_) | Step::Merge | Step::Probe(..) => self.imported += 1,
         }
         Ok(())
+    }
+
+    fn count_present(&mut self, key: &Bytes, digest: Digest) {
+        match self.policy.compares {
+            true => self.present.push((key.clone(), digest)),
+            false => self.tally.skip(key, EXISTS),
+        }
     }
 
     /// At the end of a dry run, prints what the data needs, including the keys that are present already.
@@ -516,15 +546,22 @@ impl Loader {
 
     /// Reports the libraries that it skips, and returns the number of the others. The batch must be empty.
     pub(super) fn load_libraries(&mut self, libraries: &[Library]) -> Result<usize> {
-        let existing = match self.policy.overwrite || libraries.is_empty() {
-            true => Vec::new(),
-            false => library::names(&mut self.cluster).unwrap_or_default(),
+        let (names, present) = match self.policy.overwrite || libraries.is_empty() {
+            true => (Vec::new(), Vec::new()),
+            false => (
+                library::names(&mut self.cluster).unwrap_or_default(),
+                library::present(&mut self.cluster)?,
+            ),
         };
         let mut loaded = 0;
         for library in libraries {
+            if present.contains(library) {
+                library::report_skipped(library, EQUAL);
+                continue;
+            }
             let load = library.load(self.policy.overwrite);
-            let reply = match existing.contains(&library.name) {
-                true => Reply::error(EXISTS),
+            let reply = match names.contains(&library.name) {
+                true => Reply::error(DIFFERENT),
                 false if self.policy.dry_run => Reply::Nil,
                 false => self.cluster.read(self.session.wrap(load))?,
             };
@@ -533,7 +570,10 @@ impl Loader {
                 reply.into_result(),
             ) {
                 (_, Ok(_)) => loaded += 1,
-                (false, Err(error)) => library::report_skipped(library, &error.to_string()),
+                (false, Err(error)) => {
+                    library::report_skipped(library, &error.to_string());
+                    self.tally.mark_incomplete();
+                }
                 (true, Err(error)) => {
                     return Err(error.context(format!("cannot load {}", quoted(&library.name))));
                 }

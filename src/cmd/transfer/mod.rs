@@ -5,11 +5,12 @@
 //! A `library` of functions is not a key, and travels beside the records. `follow` replicates a Redis server.
 //!
 //! A source has one or more `masters`, which a `sentinel` may name, and a cluster one or more shards. `settings` and
-//! `capacity` check a move.
+//! `capacity` check a move. `compare` finds the keys that a target has already.
 
 mod backup;
 pub(super) mod capacity;
 mod chunker;
+mod compare;
 mod eviction;
 pub(super) mod export;
 pub(super) mod extract;

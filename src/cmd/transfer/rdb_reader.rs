@@ -115,6 +115,7 @@ impl Assembler<'_> {
                     let (line, reason) = (quoted(line), error.text);
                     self.tally
                         .note(format!("skipped the function library {line} ({reason})"));
+                    self.tally.mark_incomplete();
                 }
             },
             FileEvent::ModuleData(name) => self.tally.note(format!("skipped the data of the module {name}")),

@@ -4,13 +4,14 @@
 //! collection goes through [`Staging`].
 
 use std::hash::{BuildHasher, RandomState};
-use std::mem::replace;
+use std::mem::{replace, take};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 
+use super::compare::{self, Digest, EQUAL};
 use super::library::{self, Library};
-use super::loader::{EXISTS, EXPIRED};
+use super::loader::EXPIRED;
 use super::rdb_writer::Value;
 use super::record::{Record, quoted, unix_ms, weight};
 use super::redis::Redis;
@@ -32,6 +33,8 @@ enum Current {
     Payload(Box<Value>),
     /// The staging key, and whether it has been written.
     Staged(Staging, bool),
+    /// The server has this key already.
+    Present,
     Skipped,
 }
 
@@ -43,9 +46,11 @@ pub(super) struct RedisWriter {
     overwrite: bool,
     database: u32,
     /// `RESTORE` requests, each with its key.
-    batch: Vec<(Bytes, Request)>,
+    batch: Vec<((Bytes, Digest), Request)>,
     batch_bytes: usize,
     current: Option<Current>,
+    /// Of the current key, unless keys are overwritten.
+    digest: Digest,
     /// Whether the current key has field TTLs that the server lacks.
     loses_expiries: bool,
     written: u64,
@@ -65,6 +70,7 @@ impl RedisWriter {
             batch: Vec::new(),
             batch_bytes: 0,
             current: None,
+            digest: Digest::default(),
             loses_expiries: false,
             written: 0,
             tally: Tally::default(),
@@ -93,8 +99,11 @@ impl RedisWriter {
 
     fn write_chunk(&mut self, chunk: &Record) -> Result<()> {
         if self.current.is_none() {
-            self.loses_expiries = false;
+            (self.loses_expiries, self.digest) = (false, Digest::default());
             self.current = Some(self.begin(chunk)?);
+        }
+        if !self.overwrite {
+            self.digest.add(chunk, self.now_ms());
         }
         self.loses_expiries |= self.dialect < Dialect::Redis74 && !chunk.field_expiries.is_empty();
         match &mut self.current {
@@ -110,14 +119,16 @@ impl RedisWriter {
                 let (staging, is_first) = (staging.clone(), !replace(is_started, true));
                 self.stage(chunk, &staging, is_first)?;
             }
-            Some(Current::Skipped) | None => {}
+            Some(Current::Present | Current::Skipped) | None => {}
         }
         match self.current.take_if(|_| !chunk.more) {
             Some(Current::Payload(value)) => self.restore(chunk, value.into_payload()?),
             Some(Current::Staged(staging, _)) => self.publish(chunk, &staging)?,
+            Some(Current::Present) => self.report_present(&chunk.key),
             Some(Current::Skipped) | None => return Ok(()),
         }
         if self.loses_expiries {
+            self.tally.mark_incomplete();
             self.tally.flag(
                 &chunk.key,
                 "its fields do not expire: that needs Redis 7.4 or Valkey 9",
@@ -131,21 +142,27 @@ impl RedisWriter {
         Ok(())
     }
 
+    /// The time on the server's clock.
+    fn now_ms(&self) -> u64 {
+        unix_ms().saturating_add_signed(self.clock_offset_ms.unwrap_or(0))
+    }
+
+    /// Compares the current key with the server's.
+    fn report_present(&mut self, key: &Bytes) {
+        compare::report_present(&mut self.redis, &[(key.clone(), self.digest)], &mut self.tally);
+    }
+
     fn begin(&mut self, first: &Record) -> Result<Current> {
-        let (key, now_ms) = (
-            &first.key,
-            unix_ms().saturating_add_signed(self.clock_offset_ms.unwrap_or(0)),
-        );
-        if first.expires_at_ms.is_some_and(|time| time <= now_ms) {
-            self.tally.skip(key, EXPIRED);
+        let key = &first.key;
+        if first.expires_at_ms.is_some_and(|time| time <= self.now_ms()) {
+            self.tally.omit(key, EXPIRED);
             return Ok(Current::Skipped);
         }
         if first.more
             && !self.overwrite
             && self.redis.read(request!["EXISTS", key.clone()])?.into_integer()? > 0
         {
-            self.tally.skip(key, EXISTS);
-            return Ok(Current::Skipped);
+            return Ok(Current::Present);
         }
         if !first.more || first.kind == ValueType::Stream {
             return Ok(Current::Payload(Box::new(Value::new(first.kind, self.dialect))));
@@ -162,7 +179,7 @@ impl RedisWriter {
         let mut restore = request!["RESTORE", last.key.clone(), expiry.to_string(), payload, "ABSTTL"];
         restore.extend(self.overwrite.then(|| Bytes::from("REPLACE")));
         self.batch_bytes += weight(&restore);
-        self.batch.push((last.key.clone(), restore));
+        self.batch.push(((last.key.clone(), self.digest), restore));
     }
 
     fn stage(&mut self, chunk: &Record, staging: &Staging, is_first: bool) -> Result<()> {
@@ -192,8 +209,8 @@ impl RedisWriter {
             bail!(LOST)
         };
         match renamed {
-            reply if has_expired(reply) => self.tally.skip(&last.key, EXPIRED),
-            Reply::Integer(0) => self.tally.skip(&last.key, EXISTS),
+            reply if has_expired(reply) => self.tally.omit(&last.key, EXPIRED),
+            Reply::Integer(0) => self.report_present(&last.key),
             reply => reply.clone().into_result().map(|_| self.written += 1)?,
         }
         Ok(())
@@ -211,18 +228,19 @@ impl RedisWriter {
     }
 
     pub(super) fn flush(&mut self) -> Result<()> {
-        let (keys, requests): (Vec<_>, Vec<_>) = self.batch.drain(..).unzip();
+        let (keys, requests): (Vec<_>, Vec<_>) = take(&mut self.batch).into_iter().unzip();
         self.batch_bytes = 0;
-        let mut result = Ok(());
-        for (key, reply) in keys.iter().zip(self.redis.read_all(&requests)?) {
+        let (mut result, mut present) = (Ok(()), Vec::new());
+        for ((key, digest), reply) in keys.into_iter().zip(self.redis.read_all(&requests)?) {
             match (reply.code() == Some(b"BUSYKEY"), reply.into_result()) {
-                (true, _) => self.tally.skip(key, EXISTS),
+                (true, _) => present.push((key, digest)),
                 (false, Ok(_)) => self.written += 1,
                 (false, Err(error)) => {
-                    result = result.and(Err(error.context(format!("cannot write {}", quoted(key)))))
+                    result = result.and(Err(error.context(format!("cannot write {}", quoted(&key)))))
                 }
             }
         }
+        compare::report_present(&mut self.redis, &present, &mut self.tally);
         result
     }
 
@@ -232,10 +250,21 @@ impl RedisWriter {
         for library in libraries {
             match self.redis.read(library.load(self.overwrite))?.into_result() {
                 Ok(_) => loaded += 1,
-                Err(error) => library::report_skipped(library, &error.to_string()),
+                Err(_) if library::present(&mut self.redis)?.contains(library) => {
+                    library::report_skipped(library, EQUAL);
+                }
+                Err(error) => {
+                    library::report_skipped(library, &error.to_string());
+                    self.tally.mark_incomplete();
+                }
             }
         }
         Ok(loaded)
+    }
+
+    /// See [`Tally::is_complete`]. The batch must be empty.
+    pub(super) fn is_complete(&self) -> bool {
+        self.tally.is_complete()
     }
 
     /// Reports the skipped keys and returns the number written. What cannot be cleaned up expires.

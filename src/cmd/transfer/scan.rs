@@ -38,23 +38,7 @@ pub(super) fn scan(
 ) -> Result<()> {
     let mut pattern: Vec<u8> = prefix.iter().flat_map(|byte| [b'\\', *byte]).collect();
     pattern.push(b'*');
-    // PEXPIRETIME needs Redis 7.
-    let has_expiretime = server.read(request!["PEXPIRETIME", "key"])?.code() != Some(b"ERR");
-    let probe = request!["HPEXPIRETIME", "key", "FIELDS", "1", "field"];
-    let has_field_expiries = server.read(probe)?.code() != Some(b"ERR");
-    let clock_offset_ms = match has_expiretime {
-        true => 0,
-        false => server.clock_offset_ms()?.unwrap_or(0),
-    };
-    let mut scanner = Scanner {
-        clock_offset_ms,
-        server,
-        tally,
-        sink,
-        has_expiretime,
-        has_field_expiries,
-        omission: None,
-    };
+    let mut scanner = Scanner::new(server, tally, sink)?;
     let (mut cursor, mut seen) = (0, Seen::default());
     loop {
         let request = request![
@@ -79,6 +63,18 @@ pub(super) fn scan(
         }
         cursor = next;
     }
+}
+
+/// Passes those of these keys that exist to `sink`.
+pub(super) fn read_keys(
+    server: &mut dyn Server,
+    keys: &[Bytes],
+    sink: &mut dyn FnMut(Record) -> Result<()>,
+) -> Result<()> {
+    let mut tally = Tally::default();
+    let mut scanner = Scanner::new(server, &mut tally, sink)?;
+    keys.chunks(BATCH_KEYS)
+        .try_for_each(|keys| scanner.read_batch(keys))
 }
 
 fn scan_reply(reply: Reply) -> Result<(u64, Vec<Bytes>)> {
@@ -111,7 +107,31 @@ enum Found {
     Absent,
 }
 
-impl Scanner<'_> {
+impl<'a> Scanner<'a> {
+    fn new(
+        server: &'a mut dyn Server,
+        tally: &'a mut Tally,
+        sink: &'a mut dyn FnMut(Record) -> Result<()>,
+    ) -> Result<Scanner<'a>> {
+        // PEXPIRETIME needs Redis 7.
+        let has_expiretime = server.read(request!["PEXPIRETIME", "key"])?.code() != Some(b"ERR");
+        let probe = request!["HPEXPIRETIME", "key", "FIELDS", "1", "field"];
+        let has_field_expiries = server.read(probe)?.code() != Some(b"ERR");
+        let clock_offset_ms = match has_expiretime {
+            true => 0,
+            false => server.clock_offset_ms()?.unwrap_or(0),
+        };
+        Ok(Scanner {
+            clock_offset_ms,
+            server,
+            tally,
+            sink,
+            has_expiretime,
+            has_field_expiries,
+            omission: None,
+        })
+    }
+
     /// Takes four round trips, plus those for streams and large keys.
     fn read_batch(&mut self, keys: &[Bytes]) -> Result<()> {
         let requests: Vec<_> = keys.iter().map(|key| request!["TYPE", key.clone()]).collect();
@@ -237,6 +257,7 @@ impl Scanner<'_> {
                 (Found::Whole(spool), Some(false)) => (spool, None),
                 (Found::Whole(spool), None) => (spool, Some(UNWATCHED)),
                 (Found::Whole(spool) | Found::Changed(spool), _) if attempt == ATTEMPTS => {
+                    self.tally.mark_incomplete();
                     (spool, Some(KEPT_CHANGING))
                 }
                 _ => continue,
@@ -589,7 +610,7 @@ mod tests {
     fn a_key_that_keeps_changing_is_copied_and_reported() {
         let (members, tally) = copy((1..99).map(|at| (at, Some(("set", 0..10)))).collect(), true);
         assert_eq!(members.len(), 10);
-        assert!(format!("{tally:?}").contains("kept changing"));
+        assert!(format!("{tally:?}").contains("kept changing") && !tally.is_complete());
     }
 
     #[test]

@@ -140,11 +140,7 @@ impl Cluster {
         limit: Duration,
     ) -> Result<Vec<Cluster>, Failure> {
         let first = runtime()?;
-        Cluster::discover(first.block_on(nodes.connect(tool, 0, limit))?, first)
-    }
-
-    /// The cluster that `caller` has reached on the runtime `first`, or all of its shards.
-    pub(super) fn discover(mut caller: Caller, first: Runtime) -> Result<Vec<Cluster>, Failure> {
+        let mut caller = first.block_on(nodes.connect(tool, 0, limit))?;
         first.block_on(caller.discover_members());
         let shards = first.block_on(caller.shards())?;
         if shards.is_empty() {
@@ -155,7 +151,8 @@ impl Cluster {
         if !shards.iter().any(|shard| shard.is_own) {
             let status = first.block_on(caller.call(&request!["STATUS"]));
             if !Shard::is_replaced(status.map_err(anyhow::Error::from)?)? {
-                let text = "--addr is in a shard that owns no slots; name another, or export its own keys with --stale";
+                let text = "--addr is in a shard that owns no slots; name another, or export its own keys with --stale \
+                            and --slots";
                 return Err(anyhow::Error::msg(text).into());
             }
             warn("--addr starts in a shard that was replaced, so the current shards are used instead");
@@ -301,8 +298,11 @@ impl Cluster {
         Ok(self.runtime.block_on(self.caller.transact(commands, exec))?)
     }
 
-    /// Starts a backup on the first node that can send one. Returns `None` if the user may not take one.
-    pub(super) fn back_up(&self) -> Result<Option<(Download, &Runtime)>> {
+    /// Starts a backup on the first node that can send one.
+    ///
+    /// # Errors
+    /// [`BackupDenied`] if the user may not take one.
+    pub(super) fn back_up(&self) -> Result<(Download, &Runtime)> {
         let mut problems = Vec::new();
         for at in 0..self.caller.address_count() {
             let start = async {
@@ -310,8 +310,8 @@ impl Cluster {
                 Download::start(link, request!["RAFT", "BACKUP"]).await
             };
             match self.runtime.block_on(start) {
-                Ok(download) => return Ok(Some((download, &self.runtime))),
-                Err(error) if error.is::<BackupDenied>() => return Ok(None),
+                Ok(download) => return Ok((download, &self.runtime)),
+                Err(error) if error.is::<BackupDenied>() => return Err(error),
                 Err(error) => problems.push(format!("{error:#}")),
             }
         }

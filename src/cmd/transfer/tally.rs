@@ -1,4 +1,4 @@
-//! Counts the keys that were not copied as they are, by reason.
+//! Counts the keys that were not copied as they are, by reason, and knows whether the copy is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +20,7 @@ pub(super) struct Tally {
     is_dry_run: bool,
     /// The last key that would stop the import.
     obstacle: Option<Vec<u8>>,
+    is_incomplete: bool,
 }
 
 impl Tally {
@@ -45,7 +46,24 @@ impl Tally {
         self.obstacle.is_some()
     }
 
+    /// Whether the target has all the live data that the user has selected.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.is_incomplete
+    }
+
+    /// Records that data is missing from the copy. The caller reports which.
+    pub(super) fn mark_incomplete(&mut self) {
+        self.is_incomplete = true;
+    }
+
+    /// Records a key that is missing from the copy.
     pub(super) fn skip(&mut self, key: &[u8], reason: &str) {
+        self.omit(key, reason);
+        self.mark_incomplete();
+    }
+
+    /// Records a key that needs no copy, such as an expired one.
+    pub(super) fn omit(&mut self, key: &[u8], reason: &str) {
         self.add("skipped", key, reason);
     }
 

@@ -26,10 +26,10 @@ fn endings(home: &Cluster) -> Vec<String> {
     files(home).iter().map(ending).collect()
 }
 
-fn back_up(home: &Cluster, cluster: &Cluster, parts: &[&str]) {
+fn back_up(home: &Cluster, cluster: &Cluster, options: &str, parts: &[&str]) {
     expect(
         home,
-        &format!("{BACKUP} --addr {}", cluster.client_address(1)),
+        &format!("{BACKUP} --addr {} {options}", cluster.client_address(1)),
         0,
         parts,
     );
@@ -41,20 +41,20 @@ fn each_shard_keeps_its_backups_also_under_the_names_of_release_0_1_3() {
     let home = &shards[0];
     expect(home, "mkdir d", 0, &[]);
     for (shard, year) in [(0, 2001), (0, 2002), (1, 2003), (1, 2004)] {
-        let (address, name) = (shards[shard].client_address(1), "01-01T000000.000Z.raftline");
+        let (slots, name) = (["0-8191", "8192-16383"][shard], "01-01T000000.000Z.raftline");
         expect(
             home,
-            &format!("raftline backup --addr {address} d/backup-{year}-{name}"),
+            &format!("raftline backup --slots {slots} d/backup-{year}-{name}"),
             0,
             &[],
         );
     }
     let old = files(home);
     for _ in 0..3 {
-        back_up(home, &shards[1], &["only slots 8192-16383"]);
+        back_up(home, &shards[1], "--slots 8192-16383", &[]);
     }
     assert_eq!(files(home)[..2], old[..2]);
-    back_up(home, home, &[]);
+    back_up(home, home, "--slots 0-8191", &[]);
     assert_eq!(files(home)[0], old[1]);
     let (first, second) = (".slots-0-8191.raftline", ".slots-8192-16383.raftline");
     assert_eq!(endings(home), [".raftline", second, second, first]);
@@ -71,10 +71,10 @@ fn clusters_can_share_a_directory() {
     let shards = Cluster::builder(1).start_shards(1);
     let (home, other) = (Cluster::start(1), &shards[0]);
     for _ in 0..3 {
-        back_up(&home, &home, &[]);
+        back_up(&home, &home, "", &[]);
     }
     for _ in 0..3 {
-        back_up(&home, other, &["of another cluster"]);
+        back_up(&home, other, "", &["of another cluster"]);
     }
     expect(&home, &format!("{BACKUP} --all-shards"), 0, &[]);
     let whole = ".slots-0-16383.raftline";
@@ -95,10 +95,10 @@ fn one_command_backs_up_all_shards_and_deletes_nothing_if_one_fails() {
     let mut shards = Cluster::builder(1).start_shards(2);
     put_eventually(&mut shards[1].client(1), "SET a 1");
     let all = format!("{BACKUP} --all-shards");
-    for _ in 0..3 {
+    for command in [BACKUP, &all, BACKUP] {
         expect(
             &shards[0],
-            &all,
+            command,
             0,
             &["0-8191.raftline: 0 keys", "16383.raftline: 1 key"],
         );
@@ -116,9 +116,33 @@ fn one_command_backs_up_all_shards_and_deletes_nothing_if_one_fails() {
 
     shards[1].kill_9(1);
     let before = files(&shards[0]);
-    expect(&shards[0], &all, 1, &["incomplete", "slots 8192-16383"]);
+    expect(&shards[0], BACKUP, 1, &["incomplete", "slots 8192-16383"]);
     assert_eq!(files(&shards[0])[..4], before);
     assert_eq!(endings(&shards[0])[4..], [first]);
+}
+
+#[test]
+fn a_file_with_one_shard_needs_its_slots() {
+    let shards = Cluster::builder(1).start_shards(2);
+    put_eventually(&mut shards[1].client(1), "SET a 1");
+    let directory = format!(
+        "backup --until $(raftline cli REV a) --data-dir {:?}",
+        shards[1].data_folder(1)
+    );
+    for command in ["backup", "backup --stale", "export --stale", &directory] {
+        let mut script = format!("raftline {command} --addr {} file", shards[1].client_address(1));
+        expect(&shards[0], &script, 1, &["--slots", "8192-16383"]);
+        expect(&shards[0], &format!("{script} --slots 8192-9000"), 1, &[]);
+        assert!(!shards[0].folder().join("file").exists());
+        script += " --slots 8192-16383; rm file";
+        expect(&shards[0], &script, 0, &["file: 1 key"]);
+    }
+    expect(
+        &shards[0],
+        "raftline backup --slots 8192-16383 -",
+        0,
+        &["1 key as of"],
+    );
 }
 
 #[test]
@@ -128,7 +152,7 @@ fn a_fenced_shard_is_missing_until_its_parts_serve_and_its_backups_outlast_it() 
     put_eventually(&mut shards[1].client(1), "RAFT FENCE 8192-16383");
     let all = format!("{BACKUP} --all-shards");
     expect(&shards[0], &all, 1, &["incomplete", "slots 8192-16383"]);
-    back_up(&shards[0], &shards[1], &["fenced"]);
+    back_up(&shards[0], &shards[1], "--slots 8192-16383", &["fenced"]);
     let fenced = format!("d/{}", files(&shards[0]).pop().unwrap());
     expect(
         &shards[0],
@@ -185,7 +209,7 @@ fn a_fenced_shard_is_missing_until_its_parts_serve_and_its_backups_outlast_it() 
 #[test]
 fn older_backups_are_read_to_their_end_only_before_a_deletion() {
     let home = Cluster::start(1);
-    back_up(&home, &home, &[]);
+    back_up(&home, &home, "", &[]);
     let corrupt_newest = || {
         let path = home.folder().join("d").join(files(&home).pop().unwrap());
         let mut bytes = fs::read(&path).unwrap();

@@ -64,7 +64,12 @@ fn cli_lock_and_bench_use_their_database_or_do_nothing() {
         raftline lock --db 3 job -- raftline cli --db 3 COPY job copy DB 4";
     expect(&cluster, script, 0, &[]);
     assert_keys(&cluster, 1, &[(1, "flag"), (2, "variable"), (4, "copy")]);
-    expect(&cluster, &format!("{bench} --db 5"), 0, &[]);
+    expect(
+        &cluster,
+        &format!("{bench} --db 5 --overwrite-keys k; {bench} --db 5"),
+        0,
+        &[],
+    );
     assert_eq!(call_in(&cluster, 1, 5, "DBSIZE"), Reply::Integer(1));
     assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(0));
 }
@@ -211,7 +216,7 @@ fn a_user_exports_the_databases_that_it_may_use() {
     });
     let script = format!(
         "export RAFTLINE_PASSWORD=root; {}; export RAFTLINE_USER=app
-        raftline export own; raftline cli --db 2 DEL b; raftline import own; raftline cli --db 2 KEYS b",
+        raftline export --scan own; raftline cli --db 2 DEL b; raftline import own; raftline cli --db 2 KEYS b",
         piped("SET a 0,SELECT 2,SET b 2")
     );
     expect(&cluster, &script, 0, &["own: 1 key\n1\nimported 1 key\nb"]);
@@ -238,7 +243,7 @@ fn a_redis_url_selects_all_databases_or_one() {
         expect(
             &cluster,
             &format!("raftline import redis://{address}{rest}"),
-            0,
+            rest.is_empty().into(),
             &[message],
         );
         assert_keys(&cluster, 1, expected);

@@ -187,3 +187,31 @@ fn a_client_that_wants_more_than_a_whole_dump_is_rejected() {
         assert_eq!(client.call(last).unwrap().code(), Some("ERR"), "{lines:?}");
     }
 }
+
+#[test]
+fn the_redis_cli_of_the_image_takes_the_same_dump() {
+    if Product::Redis7.program().is_none() {
+        return;
+    }
+    let cluster = start(1);
+    for request in ["CONFIG SET cache-databases 1 delivery-except sem:*", "SET job 1"] {
+        put(&mut cluster.client(1), request);
+    }
+    let address = cluster.client_address(1);
+    dump(Product::Redis7, address, cluster.folder(), &[]).unwrap();
+    let cli = format!("./redis-cli -h {} -p {}", address.ip(), address.port());
+    let script =
+        format!("ln -s $(command -v raftline) redis-cli; {cli} --rdb own; {cli} --rdb - | cat >piped");
+    expect(
+        &cluster,
+        &format!("{script}; cmp own dump.rdb; cmp piped dump.rdb"),
+        0,
+        &[],
+    );
+    expect(
+        &cluster,
+        &format!("{cli} -t 0.5 -r 3 -i 0.01 INCR job"),
+        0,
+        &["2\n3\n4"],
+    );
+}

@@ -2,6 +2,7 @@
 
 mod affinity;
 mod backups;
+mod completeness;
 mod databases;
 pub mod dumps;
 mod following;

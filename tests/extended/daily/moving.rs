@@ -48,8 +48,13 @@ fn move_in_and_out(product: Product, loads_the_file: Product) {
         ask(&target, &format!("SET {key} {value}"));
     }
     let export = format!("raftline export redis://{}", target.address());
-    let skipped = format!("skipped {KEYS} keys (already present");
-    expect(&cluster, &export, 0, &[&skipped, "exported 0 keys"]);
+    let equal = format!("skipped {} keys (already present with the same", KEYS - 2);
+    expect(
+        &cluster,
+        &export,
+        1,
+        &[&equal, "--overwrite): 'list', 'number'", "exported 0 keys"],
+    );
     assert_eq!(ask(&target, "MGET list number"), "[large, small]");
     expect(&cluster, &format!("{export} --overwrite"), 0, &[&all]);
     assert_same(source.address(), target.address());
@@ -108,7 +113,7 @@ fn an_rdb_file_is_checked_before_the_first_write_and_its_foreign_types_are_repor
     );
     assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(0));
     let report = ["'vectorset'): 'vectors'", "'array'): 'array'", "imported 1 key"];
-    expect(&cluster, "raftline import <whole", 0, &report);
+    expect(&cluster, "raftline import <whole", 1, &report);
     for (script, cause) in [
         ("raftline inspect whole", "this is an RDB file"),
         ("raftline restore whole --data-dir new", "this is an RDB file"),
@@ -149,7 +154,7 @@ fn an_export_to_redis_selects_keys_and_reports_what_it_cannot_copy() {
     expect(
         &cluster,
         &locked,
-        0,
+        1,
         &["--leased-ttl): 'aa'", "1 lease", "exported 1 key"],
     );
     expect(
@@ -202,7 +207,7 @@ fn an_export_without_a_quorum_fails_at_its_first_read() {
 }
 
 #[test]
-fn a_user_who_may_not_take_a_backup_gets_a_scan_and_a_warning() {
+fn a_user_who_may_not_take_a_backup_gets_an_rdb_file_from_a_scan() {
     // The password is `root`.
     let hash = "4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2";
     let user = |name: &str, rules: &str| {
@@ -214,10 +219,9 @@ fn a_user_who_may_not_take_a_backup_gets_a_scan_and_a_warning() {
         (run(&cluster, 1, "RAFTLINE_PASSWORD=root raftline cli XADD s 1-1 f v").0 == 0).then_some(())
     });
     let script = "export RAFTLINE_PASSWORD=root; raftline export --format rdb all
-        raftline export --format rdb --user app own";
+        raftline export --format rdb --user app --scan own";
     let (code, text) = run(&cluster, 1, script);
-    assert!(code == 0 && text.ends_with("RAFT BACKUP\nown: 1 key"), "{text}");
-    assert_eq!(text.matches("not a point-in-time copy").count(), 1, "{text}");
+    assert!(code == 0 && text.ends_with("\nown: 1 key"), "{text}");
     // Only a point-in-time copy names its revision, before the end mark and the checksum.
     let [all, own] = ["all", "own"].map(|name| std::fs::read(cluster.folder().join(name)).unwrap());
     assert!(all.starts_with(&own[..own.len() - 9]));

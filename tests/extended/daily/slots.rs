@@ -32,7 +32,7 @@ fn the_cli_says_when_a_result_covers_one_shard() {
         "KEYS '*'",
         "SCAN 0",
         "DELPREFIX k",
-        "FUNCTION FLUSH",
+        "--one-shard FUNCTION FLUSH",
     ] {
         expect(
             &shards[0],
@@ -54,6 +54,56 @@ fn the_cli_says_when_a_result_covers_one_shard() {
     }
     let _feed = spawn(&shards[0], 1, "raftline cli FEED PREFIX k");
     wait_for_output(&shards[0], "this feed covers only slots 0-8191", 1);
+}
+
+#[test]
+fn the_cli_changes_users_functions_and_settings_in_every_shard() {
+    let mut shards = Cluster::builder(1).start_shards(2);
+    let load =
+        r#"FUNCTION LOAD "$(printf '#!lua name=l\nredis.register_function("f", function() return 7 end)')""#;
+    for (command, output, query, effect) in [
+        ("ACL SETUSER app on '>secret'", "OK", "ACL GETUSER app", "flags"),
+        ("ACL DELUSER app", "1", "ACL GETUSER app", "Nothing"),
+        (load, "l", "FCALL f 0", "Integer(7)"),
+        ("ONCE t FUNCTION DELETE l", "OK", "FCALL f 0", "not found"),
+        ("CONFIG SET databases 77", "OK", "CONFIG GET databases", "77"),
+    ] {
+        assert_eq!(
+            run(&shards[0], 1, &format!("raftline cli {command}")),
+            (0, output.into())
+        );
+        for shard in shards.iter() {
+            let reply = format!("{:?}", shard.call(1, query));
+            assert!(reply.contains(effect), "{command}: {reply}");
+        }
+    }
+    // The setting of one node, and changes that stay in one shard.
+    expect(
+        &shards[1],
+        "raftline cli CONFIG SET timeout 777; raftline cli --one-shard ACL SETUSER one",
+        0,
+        &[],
+    );
+    assert_eq!(
+        shards[0].call(1, "CONFIG GET timeout").into_texts(),
+        ["timeout", "0"]
+    );
+    assert_eq!(shards[0].call(1, "ACL GETUSER one"), Reply::Nothing);
+    assert_eq!(
+        script(
+            &shards[0],
+            "ACL DELUSER one;ACL DELUSER one;MULTI;FUNCTION FLUSH;EXEC"
+        ),
+        "1 0 OK ERR EXECABORT"
+    );
+    shards[1].kill_9(1);
+    expect(
+        &shards[0],
+        "raftline cli ACL SETUSER late",
+        1,
+        &["1 of 2 shards, with slots 8192-16383"],
+    );
+    assert_ne!(shards[0].call(1, "ACL GETUSER late"), Reply::Nothing);
 }
 
 #[test]
@@ -125,6 +175,15 @@ fn the_cli_follows_keys_and_keeps_other_commands_in_the_first_shard() {
 }
 
 #[test]
+fn the_redis_cli_of_the_image_follows_moved_on_request() {
+    let shards = Cluster::builder(1).start_shards(2);
+    let address = shards[0].client_address(1);
+    let cli = format!("./redis-cli -h {} -p {}", address.ip(), address.port());
+    let script = format!("ln -s $(command -v raftline) redis-cli; {cli} INCR a; {cli} -c -r 2 INCR a");
+    expect(&shards[0], &script, 0, &["MOVED", "\n1\n2"]);
+}
+
+#[test]
 fn lock_bench_and_status_reach_every_shard() {
     let mut shards = Cluster::builder(1).start_shards(2);
     expect(
@@ -142,6 +201,17 @@ fn lock_bench_and_status_reach_every_shard() {
         let bench = format!("raftline bench --json --warmup 0 -d 1s {options}");
         expect(&shards[0], &bench, 0, &[r#""failed":0,"#, r#""lost":0,"#]);
     }
+    assert!(
+        shards
+            .iter()
+            .all(|shard| shard.call(1, "DBSIZE") == Reply::Integer(0))
+    );
+    expect(
+        &shards[0],
+        "raftline bench --overwrite-keys k --warmup 0 -d 1s",
+        0,
+        &[],
+    );
     assert!(shards.iter().all(|shard| shard.answering(1).keys > 0));
     expect(
         &shards[1],
@@ -193,14 +263,18 @@ fn failover_stays_in_the_shard_of_the_first_address() {
         0,
         &["1\n2"],
     );
-    for command in [backup.clone(), format!("{backup} --stale")] {
-        expect(&shards[0], &command, 1, &["first address in --addr"]);
-    }
+    expect(&shards[0], &backup, 1, &["--slots: 0-8191, 8192-16383"]);
     expect(
         &shards[0],
-        &format!("{backup},{second}; touch done"),
+        &format!("{backup} --stale"),
+        1,
+        &["first address in --addr"],
+    );
+    expect(
+        &shards[0],
+        &format!("{backup},{second} --slots 8192-16383; touch done"),
         0,
-        &["slots 8192-16383", "2 keys"],
+        &["2 keys"],
     );
     assert_eq!(exit_code(&mut holder), Some(0));
     wait_until("the release", SOON, || match shards[1].call(2, "GET a") {

@@ -137,7 +137,7 @@ fn a_backup_is_loaded_in_part_and_keeps_later_writes() {
             ["imported 0 keys", "not copied: 1 session"],
         ),
         (
-            "raftline import --db 0 --prefix a/ b",
+            "raftline import --db 0 --prefix a/ b || test $? = 1",
             ["imported 1 key", "skipped 2 keys (already present"],
         ),
         (
@@ -184,8 +184,8 @@ fn concurrent_batches_survive_the_loss_of_the_leader_and_leave_no_staging_keys()
         (cluster.call(leader, "DBSIZE") != Reply::Integer(1)).then_some(())
     });
     cluster.kill_9(leader);
-    assert_eq!(exit_code(&mut import), Some(0));
-    let script = "tail -1 output; raftline cli DBSIZE; raftline cli GET 7";
+    assert_eq!(exit_code(&mut import), Some(1));
+    let script = "grep ^imported output; raftline cli DBSIZE; raftline cli GET 7";
     assert_eq!(
         run(&cluster, follower, script).1,
         "imported 9,999 keys\n10000\nkept"
@@ -338,7 +338,7 @@ fn etcd_keys_are_imported_and_leased_ones_only_on_request() {
     expect(
         &cluster,
         &import,
-        0,
+        1,
         &["imported 2 keys", "--leased-ttl): '/held'"],
     );
     expect(
@@ -400,7 +400,7 @@ fn invalid_files_dry_runs_and_locks_write_nothing() {
         );
     }
     let script = "raftline lock 'a*' -- raftline lock ab -- raftline export --prefix 'a*' | raftline import";
-    expect(&cluster, script, 0, &["skipped 1 key (attached to a lease"]);
+    expect(&cluster, script, 1, &["skipped 1 key (attached to a lease"]);
     assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(0));
 }
 
@@ -424,7 +424,7 @@ fn the_size_of_a_skipped_key_does_not_stop_an_import() {
             1,
             ["nothing was imported", "'leased' needs"],
         ),
-        ("--db 0", 0, ["imported 1 key", "skipped 1 key (expired)"]),
+        ("--db 0", 1, ["imported 1 key", "skipped 1 key (expired)"]),
     ] {
         expect(
             &cluster,

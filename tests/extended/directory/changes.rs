@@ -67,7 +67,14 @@ fn only_the_handshake_of_a_tool_suppresses_the_error() {
     shards[1].kill_9(1);
     await_reply(&shards[0], 1, "SCRIPT FLUSH", "is down");
     let address = shards[0].client_address(1);
-    let (code, said) = tool(&["cli", "--addr", &address.to_string(), "SCRIPT", "FLUSH"]);
+    let (code, said) = tool(&[
+        "cli",
+        "--addr",
+        &address.to_string(),
+        "--one-shard",
+        "SCRIPT",
+        "FLUSH",
+    ]);
     assert_eq!(code, Some(0), "{said}");
 
     // The tools of 0.1.1 began like this, and so can a library.

@@ -23,7 +23,8 @@ fn unsharded(builder: Builder) -> Shards {
 fn a_terminal_is_asked_before_the_fence() {
     let shards = unsharded(Cluster::builder(1));
     for (answer, code, error) in [("\n", 1, None), ("y\n", 0, Some("MOVED"))] {
-        let mut person = Person::runs(Command::new(raftline()).args(arguments(&shards, 0, &[1, 2], "")));
+        let mut person =
+            Person::runs(Command::new(raftline()).args(arguments(&shards, 0, &[1, 2], "--timeout 1m")));
         person.sees("check the keys of: MSET");
         person.sees("[y/N]");
         person.types(answer);
@@ -43,7 +44,7 @@ fn a_client_that_would_stop_working_needs_consent() {
         // A connection without a name that has closed stands for no other.
         shards[0].call(1, "CLUSTER SLOTS");
         split("--check", 1, "WILL STOP WORKING");
-        split("", 1, "pass --yes");
+        split("--timeout 1m", 1, "pass --yes");
         assert_eq!(client.call("GET a").unwrap(), Reply::text("3"));
         split("--yes", 0, COMPLETE);
     }
@@ -52,7 +53,7 @@ fn a_client_that_would_stop_working_needs_consent() {
 #[test]
 fn each_program_needs_consent_until_it_has_loaded_the_slots() {
     let shards = unsharded(Cluster::builder(3));
-    let split = arguments(&shards, 0, &[1, 2], "");
+    let split = arguments(&shards, 0, &[1, 2], "--check");
     let connect = |id, library| {
         let mut client = shards[0].client(id);
         put_eventually(&mut client, &format!("CLIENT SETINFO LIB-NAME {library}"));
@@ -66,7 +67,15 @@ fn each_program_needs_consent_until_it_has_loaded_the_slots() {
     expect(&split, 1, "WILL STOP WORKING");
     assert_eq!(named.call("GET a").unwrap(), Reply::text("1"));
     assert_eq!(connect(2, "redis-py").call("CLUSTER SLOTS").unwrap().code(), None);
-    expect(&split, 0, COMPLETE);
+    expect(&split, 0, "all checks have passed");
+}
+
+#[test]
+fn a_split_without_a_terminal_needs_consent() {
+    for shards in [unsharded(Cluster::builder(1)), prepare(1)] {
+        expect(&arguments(&shards, 0, &[1, 2], "--timeout 1m"), 1, "pass --yes");
+        assert_eq!(shards[0].call(1, "SET a 3"), Reply::ok());
+    }
 }
 
 #[test]
@@ -81,6 +90,10 @@ fn the_tools_do_not_take_an_empty_shard_for_the_successor_of_a_fenced_one() {
     }
     let said = it.sh(0, &format!("raftline backup --addr {old} --dir daily"));
     assert!(said.contains("0-16383.raftline: 1 key"), "{said}");
+    assert!(
+        it.sh(1, &format!("raftline backup --addr {old} saved"))
+            .contains("--slots")
+    );
     let error = it.sh(1, &format!("raftline export --addr {old} saved.jsonl"));
     assert!(error.contains("--stale"), "{error}");
 }
@@ -138,7 +151,10 @@ fn an_abandoned_split_returns_to_an_unsharded_cluster_that_can_be_split_later() 
     expect(&arguments(&shards, 0, &[1, 2], ""), 0, COMPLETE);
     it.sh(
         0,
-        &format!("raftline backup --addr {} part", shards[1].client_address(1)),
+        &format!(
+            "raftline backup --addr {} --slots 0-8191 part",
+            shards[1].client_address(1)
+        ),
     );
     let error = it.sh(1, "raftline restore part --data-dir unused --unsharded");
     assert!(error.contains("only slots 0-8191"), "{error}");
@@ -203,7 +219,7 @@ fn a_wrong_host_is_corrected_before_the_split() {
         it.start(id);
     }
     it.wait_for(". prod/admin.env; raftline cli SET a kept", "OK");
-    it.wait_for(". prod/admin.env; raftline split $N2 $N4", COMPLETE);
+    it.wait_for(". prod/admin.env; raftline split --yes $N2 $N4", COMPLETE);
 
     // `init` cannot tell that the split is over, so the setting must not keep a node from joining.
     it.sh(

@@ -20,6 +20,7 @@ use crate::cmd::transfer::tally::{Tally, keys};
 
 const POLICY: Policy = Policy {
     overwrite: true,
+    compares: false,
     dry_run: false,
     leased_ttl: None,
 };

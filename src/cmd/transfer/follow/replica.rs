@@ -14,6 +14,7 @@ use super::failover::hello;
 use super::queue::Message;
 use super::shared::{Feed, Shared};
 use crate::base::lock;
+use crate::cmd::remote::replication::{FileEnd, SILENCE_LIMIT, receive_line};
 use crate::cmd::remote::{Decoder, Link, REPLY_MAX_BYTES, Reply, encode_request, request};
 use crate::cmd::transfer::record::{quoted, unix_ms};
 use crate::cmd::transfer::redis::Url;
@@ -21,14 +22,11 @@ use crate::cmd::transfer::server::{CLOCK_TOLERANCE_MS, REQUEST_LIMIT, info_field
 use crate::cmd::transfer::slots;
 use crate::net::TlsClient;
 
-/// The default of Redis's `repl-timeout`.
-const SILENCE_LIMIT: Duration = Duration::from_secs(60);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 /// How often the source is asked for its offset.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The link is not read during a probe, so a probe must not take long.
 pub(super) const PROBE_LIMIT: Duration = Duration::from_secs(3);
-const LINE_MAX_BYTES: usize = 4096;
 /// Valkey sends field TTLs only to a replica that has at least this version.
 const VALKEY_VERSION: &str = "9.0.0";
 
@@ -257,16 +255,7 @@ impl Replica {
 
     /// Receives an RDB file, which has either its length before it or a random mark before and after it.
     async fn receive_copy(&mut self, link: &mut Link, history: &str, offset: u64, keys: u64) -> Result<()> {
-        let header = receive_line(link).await?;
-        let mut end = match header.strip_prefix("$EOF:") {
-            Some(mark) => FileEnd::Mark(Bytes::copy_from_slice(mark.as_bytes())),
-            None => {
-                let length = header.strip_prefix('$').and_then(|length| length.parse().ok());
-                FileEnd::After(
-                    length.with_context(|| format!("it sent no copy: {}", quoted(header.as_bytes())))?,
-                )
-            }
-        };
+        let mut end = FileEnd::receive(link).await?;
         (self.offset, self.copies) = (None, self.copies + 1);
         self.push(Message::Copy {
             new_history_keys: (self.history != history).then_some(keys),
@@ -405,53 +394,6 @@ fn count_keys(info: &Reply) -> u64 {
     text.lines().filter_map(count).fold(0, u64::saturating_add)
 }
 
-/// Skips the empty lines that the source sends while it prepares a copy.
-async fn receive_line(link: &mut Link) -> Result<String> {
-    loop {
-        let input = link.input();
-        let Some(end) = memchr::memchr(b'\n', input) else {
-            ensure!(
-                input.len() <= LINE_MAX_BYTES,
-                "it does not speak Redis's replication protocol"
-            );
-            link.receive_bytes(Some(SILENCE_LIMIT)).await?;
-            continue;
-        };
-        let line = input.split_to(end + 1);
-        if !line.trim_ascii().is_empty() {
-            return Ok(String::from_utf8_lossy(line.trim_ascii()).into());
-        }
-    }
-}
-
-/// Where an RDB file on the link ends.
-enum FileEnd {
-    After(u64),
-    /// The source sends nothing after the mark until it gets an acknowledgement.
-    Mark(Bytes),
-}
-
-impl FileEnd {
-    /// Removes the bytes that certainly belong to the file. Also returns whether they are its last.
-    fn split(&mut self, input: &mut BytesMut) -> (Bytes, bool) {
-        match self {
-            FileEnd::After(left) => {
-                let length = (*left).min(input.len() as u64);
-                *left -= length;
-                (input.split_to(length as usize).freeze(), *left == 0)
-            }
-            FileEnd::Mark(mark) => {
-                let chunk = input.split_to(input.len().saturating_sub(mark.len())).freeze();
-                let is_last = **input == **mark;
-                if is_last {
-                    input.clear();
-                }
-                (chunk, is_last)
-            }
-        }
-    }
-}
-
 /// Holds back incomplete commands and transactions, so that a new link can start where the queue ends.
 #[derive(Default)]
 struct Framer {
@@ -518,25 +460,6 @@ mod tests {
             assert_eq!(framer.split(&mut input).unwrap(), part(&stream[..end]));
             input.extend_from_slice(&stream[cut..]);
             assert_eq!(framer.split(&mut input).unwrap(), part(&stream[end..]));
-        }
-    }
-
-    #[test]
-    fn a_file_ends_at_its_length_or_its_mark_in_chunks_of_any_size() {
-        for size in 1..=8 {
-            for (mut end, rest) in [(FileEnd::After(4), "mark"), (FileEnd::Mark("mark".into()), "")] {
-                let (mut input, mut file, mut is_complete) = (BytesMut::new(), Vec::new(), false);
-                for bytes in b"filemark".chunks(size) {
-                    input.extend_from_slice(bytes);
-                    let (chunk, is_last) = end.split(&mut input);
-                    file.extend_from_slice(&chunk);
-                    is_complete = is_last;
-                }
-                assert_eq!(
-                    (&file[..], &input[..], is_complete),
-                    (&b"file"[..], rest.as_bytes(), true)
-                );
-            }
         }
     }
 }

@@ -90,12 +90,7 @@ fn every_type_moves_through_shards_and_a_missing_shard_fails_the_move() {
         expect(&shards[2], "raftline import file", 0, &[all]);
     }
     assert_exports(&shards, &source);
-    expect(
-        &shards[0],
-        "raftline export --stale part",
-        0,
-        &["only the keys of the shard 0-5460"],
-    );
+    expect(&shards[0], "raftline export --stale part", 1, &["--slots 0-5460"]);
     shards[1].kill_9(1);
     for command in [&import, "raftline export file"] {
         expect(&shards[0], command, 1, &["5461-10921"]);
