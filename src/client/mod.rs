@@ -50,7 +50,6 @@ pub(crate) use acl::password::sha256_hex;
 pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};
 pub(crate) use commands::administration::Shutdown;
-pub(crate) use commands::changes_all_shards;
 pub(crate) use commands::concerns_all_shards;
 pub(crate) use commands::first_key;
 pub(crate) use commands::login::DEFAULT_USER;
@@ -65,6 +64,7 @@ pub(crate) use introspection::config::{Directives, parse_save_rules};
 pub(crate) use introspection::directives::{
     Treatment, check_tls_list, parse_redis_size, redis_name, treatment,
 };
+pub(crate) use introspection::replicated::changes_all_shards;
 pub(crate) use introspection::replicated::set_task as config_set_task;
 pub use listener::serve;
 pub(crate) use listener::serve_bounded;

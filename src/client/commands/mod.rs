@@ -167,24 +167,6 @@ pub(crate) fn concerns_all_shards(request: &[bytes::Bytes]) -> bool {
         || entry.keys().is_empty() && parse(&argv).is_ok_and(lists)
 }
 
-/// Whether a request changes something of which each shard has a copy: users, functions or replicated settings.
-pub(crate) fn changes_all_shards(request: &[bytes::Bytes]) -> bool {
-    let argv: Argv = request.iter().cloned().collect();
-    let argv = if argv.len() > 2 && argv.is(0, "ONCE") {
-        argv.from(2)
-    } else {
-        argv
-    };
-    let entry = argv.get(0).and_then(find).map(|spec| Entry::of(spec, &argv));
-    entry.is_some_and(|entry| entry.has(flag::CHANGES_ALL_SHARDS))
-        && match parse(&argv) {
-            Ok(Action::Local(Local::Administer(Administration::ConfigSet(pairs)))) => pairs
-                .iter()
-                .any(|(name, _)| super::introspection::replicated::is_setting(name)),
-            _ => true,
-        }
-}
-
 /// Looks up a command that a script calls but the node does not serve. This includes those that Redis forbids there.
 pub(crate) fn find_for_script(name: &[u8]) -> Option<&'static CommandInfo> {
     match find(name) {

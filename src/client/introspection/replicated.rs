@@ -9,12 +9,14 @@ use bytes::Bytes;
 use super::config;
 use crate::base::glob::Glob;
 use crate::base::units::parse_size;
+use crate::client::commands::administration::Administration;
+use crate::client::commands::{self, Action, Entry, Local, flag};
 use crate::client::protocol::reply::{Response, map};
 use crate::client::service::Service;
 use crate::kv::{
-    DbIndex, DbSet, DeliveryMode, Error, EventFilter, GetCacheDatabases, GetEventFilter, GetRedeliverKeys,
-    Mutation, Policy, Read, ReplaceMemoryLimit, ReplicatedSettings, Reply, SetDelivery, SetEviction,
-    Statement, View, Write,
+    Argv, DbIndex, DbSet, DeliveryMode, Error, EventFilter, GetCacheDatabases, GetEventFilter,
+    GetRedeliverKeys, Mutation, Policy, Read, ReplaceMemoryLimit, ReplicatedSettings, Reply, SetDelivery,
+    SetEviction, Statement, View, Write,
 };
 use crate::node::{Operation, ReadMode, Task};
 
@@ -168,8 +170,25 @@ fn find(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.name == name)
 }
 
-pub(in crate::client) fn is_setting(name: &str) -> bool {
-    find(name).is_some()
+/// Whether a request changes something of which each shard has a copy: users, functions or replicated settings.
+pub(crate) fn changes_all_shards(request: &[Bytes]) -> bool {
+    let argv: Argv = request.iter().cloned().collect();
+    let argv = if argv.len() > 2 && argv.is(0, "ONCE") {
+        argv.from(2)
+    } else {
+        argv
+    };
+    let entry = argv
+        .get(0)
+        .and_then(commands::find)
+        .map(|spec| Entry::of(spec, &argv));
+    entry.is_some_and(|entry| entry.has(flag::CHANGES_ALL_SHARDS))
+        && match commands::parse(&argv) {
+            Ok(Action::Local(Local::Administer(Administration::ConfigSet(pairs)))) => {
+                pairs.iter().any(|(name, _)| find(name).is_some())
+            }
+            _ => true,
+        }
 }
 
 fn selected(patterns: &[Vec<u8>]) -> impl Iterator<Item = &'static Setting> {
