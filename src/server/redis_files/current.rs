@@ -110,14 +110,15 @@ pub(crate) fn compare(
     if is_listed && !is_nosave {
         return Ok(Current::Ours);
     }
+    let is_inside = persistence.is_inside(data_dir)?;
     // The record then describes files in another place.
     let has_moved = record
         .versions(is_append_only)
         .iter()
-        .any(|version| version.is_inside);
-    let is_inside = persistence.is_inside(data_dir)?;
+        .any(|version| version.is_inside)
+        != is_inside;
     let digest = match source {
-        Some(_) => record.digest(is_append_only).filter(|_| !has_moved || is_inside),
+        Some(_) => record.digest(is_append_only).filter(|_| !has_moved),
         None => Some(Store::new().data_digest()),
     };
     let stopped = Stopped::read(data_dir, digest)
@@ -127,9 +128,8 @@ pub(crate) fn compare(
     let facts = Facts {
         is_nosave,
         is_listed,
-        is_explained: source.is_some_and(|source| {
-            is_explained(source, revision, &record, is_member, has_moved && !is_inside)
-        }),
+        is_explained: source
+            .is_some_and(|source| is_explained(source, revision, &record, is_member, has_moved)),
         // A dump that was copied after the data directory has all its writes.
         is_saved: stopped.has_digest || !is_listed && revision > Some(stopped.store.applied()),
         obstacle: (is_inside.then_some("they are inside the data directory"))
