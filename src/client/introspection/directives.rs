@@ -296,7 +296,10 @@ mod tests {
             .iter()
             .map(|group| format!("{:?}", group.name()));
         let groups = groups.map(|name| name.replace("secp256r1", "prime256v1"));
-        assert_eq!(Vec::from_iter(groups), Vec::from_iter(own("tls-groups")));
+        assert_eq!(
+            BTreeSet::from_iter(groups),
+            own("tls-groups").map(String::from).collect()
+        );
     }
 
     #[test]

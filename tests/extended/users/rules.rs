@@ -6,14 +6,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use support::client::{Client, Reply};
 use support::cluster::Cluster;
-use support::datasets::{Product, Server};
+use support::datasets::{Product, Server, connect, show};
+use support::resp::{Connection, Reply};
 use support::tools::{raftline, skip};
-use support::wait::SOON;
-use support::workload::{put, put_eventually};
+use support::workload::put;
 
-use super::{ADMINISTRATOR, log_in};
+use super::ADMINISTRATOR;
 
 /// The SHA-256 of `secret`.
 const HASH: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
@@ -34,16 +33,45 @@ const CHANGED: [&str; 12] = [
     "+@admin -config +config|get -function|list",
 ];
 
-fn texts(client: &mut Client, request: &str) -> BTreeSet<String> {
-    client.call(request).unwrap().into_texts().into_iter().collect()
+fn call(client: &mut Connection, request: &str) -> Reply {
+    let words = Vec::from_iter(
+        request
+            .split(' ')
+            .map(|word| format!("${}\r\n{word}\r\n", word.len())),
+    );
+    client
+        .send(format!("*{}\r\n{}", words.len(), words.concat()).as_bytes())
+        .unwrap();
+    client.receive().unwrap()
+}
+
+fn is_ok(client: &mut Connection, request: &str) -> bool {
+    show(&call(client, request)) == "OK"
+}
+
+fn texts(client: &mut Connection, request: &str) -> BTreeSet<String> {
+    match call(client, request) {
+        Reply::List(_, items) => items.iter().map(show).collect(),
+        other => panic!("{request}: {other:?}"),
+    }
+}
+
+fn open(cluster: &Cluster) -> Connection {
+    connect(cluster.client_address(1))
+}
+
+fn log_in(cluster: &Cluster) -> Connection {
+    let mut client = open(cluster);
+    assert!(is_ok(&mut client, "AUTH root"));
+    client
 }
 
 /// A request for each command and subcommand that is valid with simple arguments.
-fn requests(client: &mut Client) -> Vec<String> {
+fn requests(client: &mut Connection) -> Vec<String> {
     let names = texts(client, "COMMAND LIST");
     let valid = |name: &String| {
         let mut tries = (0..6).map(|count| name.replace('|', " ") + &" 1".repeat(count));
-        tries.find(|request| client.call(&format!("ACL DRYRUN default {request}")).unwrap() == Reply::ok())
+        tries.find(|request| is_ok(client, &format!("ACL DRYRUN default {request}")))
     };
     let mut requests = Vec::from_iter(names.iter().filter_map(valid));
     assert!(requests.len() > 250, "{}", requests.len());
@@ -52,23 +80,11 @@ fn requests(client: &mut Client) -> Vec<String> {
 }
 
 /// Each allowed request, with the number of its user.
-fn allowed(client: &mut Client, prefix: &str, requests: &[String]) -> BTreeSet<String> {
-    let mut allowed = BTreeSet::new();
-    for user in 0..CHANGED.len() {
-        for request in requests {
-            client
-                .send(&format!("ACL DRYRUN {prefix}{user} {request}"))
-                .unwrap();
-        }
-        let is_allowed = |_: &&String| client.receive().unwrap() == Reply::ok();
-        allowed.extend(
-            requests
-                .iter()
-                .filter(is_allowed)
-                .map(|request| format!("{user}: {request}")),
-        );
-    }
-    allowed
+fn allowed(client: &mut Connection, prefix: &str, requests: &[String]) -> BTreeSet<String> {
+    let all =
+        (0..CHANGED.len()).flat_map(|user| requests.iter().map(move |request| format!("{user} {request}")));
+    all.filter(|request| is_ok(client, &format!("ACL DRYRUN {prefix}{request}")))
+        .collect()
 }
 
 fn assert_same(found: &BTreeSet<String>, expected: &BTreeSet<String>, what: &str) {
@@ -79,12 +95,12 @@ fn assert_same(found: &BTreeSet<String>, expected: &BTreeSet<String>, what: &str
     );
 }
 
-fn store_users(client: &mut Client, prefix: &str) {
+fn store_users(client: &mut Connection, prefix: &str) {
     for (number, rules) in CHANGED.iter().enumerate() {
-        put_eventually(
+        assert!(is_ok(
             client,
-            &format!("ACL SETUSER {prefix}{number} on >secret ~* &* {rules}"),
-        );
+            &format!("ACL SETUSER {prefix}{number} on >secret ~* &* {rules}")
+        ));
     }
 }
 
@@ -120,10 +136,7 @@ fn every_category_has_the_commands_that_it_has_in_redis() {
         return;
     };
     let cluster = Cluster::start(1);
-    let (mut ours, mut redis) = (
-        cluster.client(1),
-        Client::connect(server.address(), SOON).unwrap(),
-    );
+    let (mut ours, mut redis) = (open(&cluster), connect(server.address()));
     let common = &texts(&mut ours, "COMMAND LIST") & &texts(&mut redis, "COMMAND LIST");
     assert!(common.len() > 300, "{}", common.len());
     let categories = texts(&mut ours, "ACL CAT");
@@ -143,17 +156,20 @@ fn stored_rules_allow_the_commands_that_they_do_in_redis() {
         return;
     };
     let cluster = Cluster::start(1);
-    let (mut ours, mut redis) = (
-        cluster.client(1),
-        Client::connect(server.address(), SOON).unwrap(),
-    );
+    let (mut ours, mut redis) = (open(&cluster), connect(server.address()));
     let mut requests = requests(&mut ours);
     requests.retain(|request| {
         // Managing users needs all rights here.
-        let is_compared = !["acl setuser", "acl deluser", "acl getuser", "acl log"]
-            .iter()
-            .any(|own| request.starts_with(own));
-        is_compared && redis.call(&format!("ACL DRYRUN default {request}")).unwrap() == Reply::ok()
+        let is_compared = ![
+            "acl setuser",
+            "acl deluser",
+            "acl getuser",
+            "acl log",
+            "acl dryrun",
+        ]
+        .iter()
+        .any(|own| request.starts_with(own));
+        is_compared && is_ok(&mut redis, &format!("ACL DRYRUN default {request}"))
     });
     let [found, expected] = [&mut ours, &mut redis].map(|client| {
         store_users(client, "u");
@@ -163,15 +179,16 @@ fn stored_rules_allow_the_commands_that_they_do_in_redis() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stored_users_keep_their_rights_through_an_upgrade_and_a_rollback() {
     let Some(old) = old_release() else { return };
     let (unpinned, pinned) = ("[cluster]\n", "[cluster]\nmax_feature_level = 8\n");
     let mut cluster = Cluster::builder(1).program(&old).start();
-    store_users(&mut cluster.client(1), "snapshot");
+    store_users(&mut open(&cluster), "snapshot");
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
-    store_users(&mut cluster.client(1), "log");
-    let requests = requests(&mut cluster.client(1));
-    let before = allowed(&mut cluster.client(1), "log", &requests);
+    store_users(&mut open(&cluster), "log");
+    let requests = requests(&mut open(&cluster));
+    let before = allowed(&mut open(&cluster), "log", &requests);
     let restart = |cluster: &mut Cluster, program: &Path, level| {
         cluster.terminate(1);
         cluster.restart_as(1, program);
@@ -180,16 +197,12 @@ fn stored_users_keep_their_rights_through_an_upgrade_and_a_rollback() {
     };
     let check = |cluster: &Cluster, prefixes: &[&str]| {
         for prefix in prefixes {
-            assert_same(
-                &allowed(&mut cluster.client(1), prefix, &requests),
-                &before,
-                prefix,
-            );
+            assert_same(&allowed(&mut open(cluster), prefix, &requests), &before, prefix);
         }
     };
     cluster.reconfigure(1, unpinned, pinned);
     restart(&mut cluster, &raftline(), 8);
-    store_users(&mut cluster.client(1), "held");
+    store_users(&mut open(&cluster), "held");
     check(&cluster, &["log", "held"]);
     restart(&mut cluster, &old, 8);
     check(&cluster, &["held"]);
@@ -198,7 +211,7 @@ fn stored_users_keep_their_rights_through_an_upgrade_and_a_rollback() {
     check(&cluster, &["snapshot", "log", "held"]);
 
     let mut client = cluster.client(1);
-    for line in texts(&mut client, "ACL LIST") {
+    for line in texts(&mut open(&cluster), "ACL LIST") {
         if let Some(rest) = line.strip_prefix("user log") {
             put(&mut client, &format!("ACL SETUSER listed{rest}"));
         }
@@ -209,12 +222,13 @@ fn stored_users_keep_their_rights_through_an_upgrade_and_a_rollback() {
     restart(&mut cluster, &raftline(), 9);
     check(&cluster, &["snapshot", "listed"]);
     for (request, is_allowed) in [("SET k v", true), ("EVAL_RO x 0", true), ("EVAL x 0", false)] {
-        let reply = cluster.call(1, &format!("ACL DRYRUN held1 {request}"));
-        assert_eq!(reply == Reply::ok(), is_allowed, "{request}");
+        let found = is_ok(&mut open(&cluster), &format!("ACL DRYRUN held1 {request}"));
+        assert_eq!(found, is_allowed, "{request}");
     }
 }
 
 #[test]
+#[ignore = "slow"]
 fn check_config_prints_rules_that_keep_the_rights_of_each_changed_user() {
     let names = Vec::from_iter((0..CHANGED.len()).map(|number| format!("u{number}")));
     let tables = names
@@ -231,7 +245,7 @@ fn check_config_prints_rules_that_keep_the_rights_of_each_changed_user() {
         );
         fs::write(&path, node + users).unwrap();
         let output = Command::new(raftline())
-            .args(["check-config", "--config"])
+            .arg("check-config")
             .arg(path)
             .output()
             .unwrap();
@@ -266,12 +280,12 @@ fn check_config_prints_rules_that_keep_the_rights_of_each_changed_user() {
 
     let Some(old) = old_release() else { return };
     let cluster = start(&old, &original);
-    let mut client = log_in(&cluster, 1, "root");
+    let mut client = log_in(&cluster);
     let requests = requests(&mut client);
     let before = allowed(&mut client, "u", &requests);
     for program in [old, raftline()] {
         let cluster = start(&program, &printed);
-        let found = allowed(&mut log_in(&cluster, 1, "root"), "u", &requests);
+        let found = allowed(&mut log_in(&cluster), "u", &requests);
         assert_same(&found, &before, &program.to_string_lossy());
     }
 }

@@ -101,7 +101,9 @@ async fn any_permitted_read_of_keys_is_enough_for_broadcasts() {
         ("+ssubscribe", "+PONG"),
     ] {
         let (fake, mut users) = (fake_with_users(), users());
-        users[0].commands = vec![crate::client::Rule::parse(rule).unwrap()];
+        users[0].commands = ["+connection", rule]
+            .map(|rule| crate::client::Rule::parse(rule).unwrap())
+            .into();
         fake.service.set_users(Some(users));
         let mut client = fake.connect();
         check(

@@ -191,7 +191,7 @@ async fn no_password_reaches_a_monitor_a_log_or_an_error() {
 #[tokio::test]
 async fn the_log_groups_equal_denials_and_is_bounded() {
     let fake = fake_with_users();
-    administer(&fake, "ACL SETUSER u on >pw +get +publish").await;
+    administer(&fake, "ACL SETUSER u on >pw +get +publish +multi").await;
     fake.talk("AUTH u pw\nGET k\nGET k\nPUBLISH c m\nMULTI\nDEL k\nAUTH u guess\n")
         .await;
     let log = fake.talk("AUTH root\nACL LOG\n").await.replace("\r\n", " ");
