@@ -512,7 +512,7 @@ fn is_empty(cluster: &mut Cluster) -> Result<bool> {
     }
 }
 
-/// Selects and visits the database `only`, or else each one that the user may use.
+/// Selects and visits the database `only`, or else each one that the user may use. Fails if there is none.
 fn for_each_database(
     cluster: &mut Cluster,
     only: Option<u32>,
@@ -522,27 +522,35 @@ fn for_each_database(
         cluster.select(database)?;
         return visit(cluster, database);
     }
+    let (mut denial, mut has_visited) = (None, false);
     // Returns whether the database exists.
     let mut try_visit = |cluster: &mut Cluster, database: u32| match cluster.select(database) {
-        Ok(()) => visit(cluster, database).map(|()| true),
+        Ok(()) => {
+            has_visited = true;
+            visit(cluster, database).map(|()| true)
+        }
         Err(error) => match error.downcast_ref() {
-            Some(Unavailable::Denied(_)) => Ok(true),
+            Some(Unavailable::Denied(_)) => {
+                denial.get_or_insert(error);
+                Ok(true)
+            }
             Some(Unavailable::Missing(_)) if database > 0 => Ok(false),
             _ => Err(error),
         },
     };
-    let default = u32::from(DATABASES_DEFAULT);
+    let (default, mut has_more) = (u32::from(DATABASES_DEFAULT), true);
     for database in 0..default {
-        if !try_visit(cluster, database)? {
-            return Ok(());
-        }
+        has_more = has_more && try_visit(cluster, database)?;
     }
     // There can be thousands more. INFO shows one node's state, which the quorum reads above have brought up to date.
-    let info = cluster.read(request!["INFO", "keyspace"])?.into_bytes();
-    for database in databases_with_keys(&info.context("cannot list the databases")?) {
-        if database >= default {
-            try_visit(cluster, database)?;
+    if has_more {
+        let info = cluster.read(request!["INFO", "keyspace"])?.into_bytes();
+        for database in databases_with_keys(&info.context("cannot list the databases")?) {
+            if database >= default {
+                try_visit(cluster, database)?;
+            }
         }
     }
-    Ok(())
+    // A user without SELECT is denied every database, although it can read the first.
+    denial.filter(|_| !has_visited).map_or(Ok(()), Err)
 }

@@ -39,7 +39,7 @@ pub(super) fn original(time_ms: u64) -> u64 {
     released(time_ms.cast_signed(), 0).unwrap_or(time_ms)
 }
 
-/// Whether an import owns the cluster, as of the last quorum read. Every user may run `STATUS`.
+/// Whether an import owns the cluster, as of the last quorum read.
 pub(super) fn is_importing(cluster: &mut dyn Server) -> Result<bool> {
     let problem = format!("PROBLEM: {}", Import::NOTICE);
     let lines = cluster.read(request!["STATUS"])?.into_strings()?;

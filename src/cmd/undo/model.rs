@@ -244,14 +244,17 @@ fn with_reused_ids_no_record_is_mixed_and_the_others_return() {
                 );
                 assert_eq!(result[key].len(), world.old[key].len(), "seed {seed}");
             } else if key == "sizes" {
-                // Its elements may refer to the records.
-                let is_reused = |size: &&String| world.new["queue"].contains(size);
-                let expected = Vec::from_iter(intact.iter().filter(|size| !is_reused(size)).cloned());
-                assert_eq!(
-                    result.get(key).cloned().unwrap_or_default(),
-                    expected,
-                    "seed {seed}"
-                );
+                // Its elements may refer to the records, or 1 to `tenant:1:next`.
+                for size in intact {
+                    let is_reused = world.new["queue"]
+                        .iter()
+                        .any(|id| id.trim_start_matches('0') == size);
+                    let has_returned = result.get(key).is_some_and(|sizes| sizes.contains(size));
+                    assert!(
+                        has_returned != is_reused || size == "1" && !has_returned,
+                        "seed {seed}: {size}"
+                    );
+                }
             } else if !key.contains("1:") || key.starts_with("user:") {
                 // The 1 in `v1:` or `tenant:1:` could be an ID, so such keys only have to be reported.
                 assert_eq!(result.get(key), Some(intact), "seed {seed}: {key}");

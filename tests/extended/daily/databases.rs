@@ -209,7 +209,11 @@ fn a_user_exports_the_databases_that_it_may_use() {
         format!("[[auth.users]]\nname = '{name}'\npassword_hash = '{hash}'\nkeys = ['*']\n{rights}\n")
     };
     let users = user("default", "commands = ['+all']")
-        + &user("app", "commands = ['+read', '+write']\ndatabases = [2]");
+        + &user(
+            "app",
+            "commands = ['+read', '+write', '+@transaction', '+@connection', '+info', '+status', '+session', '+seq']\n\
+             databases = [2]",
+        );
     let cluster = Cluster::builder(1).users(&users, "AUTH default root").start();
     wait_for("feature level 3", SOON, || {
         (run(&cluster, 1, "RAFTLINE_PASSWORD=root raftline cli SWAPDB 0 0").0 == 0).then_some(())

@@ -213,7 +213,8 @@ fn a_user_who_may_not_take_a_backup_gets_an_rdb_file_from_a_scan() {
     let user = |name: &str, rules: &str| {
         format!("[[auth.users]]\nname = '{name}'\npassword_hash = '{hash}'\nkeys = ['*']\n{rules}\n")
     };
-    let users = user("default", "commands = ['+all']") + &user("app", "commands = ['+read', '+write']");
+    let users = user("default", "commands = ['+all']")
+        + &user("app", "commands = ['+read', '+@connection', '+info', '+status']");
     let cluster = Cluster::builder(1).users(&users, "AUTH default root").start();
     wait_for("feature level 3", SOON, || {
         (run(&cluster, 1, "RAFTLINE_PASSWORD=root raftline cli XADD s 1-1 f v").0 == 0).then_some(())
