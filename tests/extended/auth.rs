@@ -21,7 +21,14 @@ fn section(app: Option<&str>) -> String {
         let rights = format!("keys = [\"{keys}\"], commands = [{commands}]");
         format!("  {{ name = \"{name}\", password_hash = \"{hash}\", {rights} }},\n")
     };
-    let app = app.map(|hash| user("app", hash, "app/*", "\"+read\", \"+write\""));
+    let app = app.map(|hash| {
+        user(
+            "app",
+            hash,
+            "app/*",
+            "'+read', '+write', '+connection', '+acl|whoami'",
+        )
+    });
     let all = user("default", ROOT, "*", "\"+all\"") + &app.unwrap_or_default();
     format!("[auth]\nusers = [\n{all}]\n[cluster]")
 }

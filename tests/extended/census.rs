@@ -120,7 +120,8 @@ fn counts_cover_all_members_that_respond() {
 
 #[test]
 fn long_lists_are_complete_and_show_only_what_the_user_may_see() {
-    let users = user("admin", "'+all'", "keys = ['*']") + &user("app", "'+@pubsub'", "channels = ['app/*']");
+    let users = user("admin", "'+all'", "keys = ['*']")
+        + &user("app", "'+@pubsub', '+transaction'", "channels = ['app/*']");
     let cluster = standalone().users(&users, "AUTH admin secret").start();
     let admin = |id| log_in(cluster.client(id), "admin");
     connected(&cluster, admin);

@@ -129,12 +129,12 @@ fn clients_cannot_forge_sentinel_events_or_notifications() {
     let users = user("root", "'+all'", "keys = ['*']")
         + &user(
             "chat",
-            "'+read', '+write', '+@pubsub', '+eval'",
+            "'+read', '+write', '+@pubsub', '+eval', '+transaction'",
             "keys = ['chat/*']\nchannels = ['*']",
         )
         + &user(
             "reader",
-            "'+read', '+@pubsub', '+session', '+eval'",
+            "'+read', '+@pubsub', '+session', '+eval', '+transaction'",
             "keys = ['*']",
         );
     let cluster = Cluster::builder(3)

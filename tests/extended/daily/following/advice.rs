@@ -89,7 +89,10 @@ fn a_suggested_command_reaches_the_same_cluster_and_replaces_nothing() {
     assert_eq!(ask(other.client_address(1), "ACL USERS"), "[default]");
     assert_eq!(ask(node, "ACL USERS"), "[default, app]");
 
-    ask(node, "ACL SETUSER mover on >secret ~* +@read +@write");
+    ask(
+        node,
+        "ACL SETUSER mover on >secret ~* +@read +@write +@connection +@transaction +info +time +status -@admin",
+    );
     let dry_run = format!(
         "raftline import --dry-run --user mover redis://{}",
         source.address()
