@@ -187,7 +187,7 @@ impl Durable {
 
 /// A step of writing a snapshot.
 enum Step {
-    Go(SnapshotWriter<SimFs>),
+    Go(Box<SnapshotWriter<SimFs>>),
     End(Committed),
 }
 
@@ -792,19 +792,19 @@ impl Disk {
         let snapshots = self.running.as_ref().expect("a process").storage.snapshots();
         let last = taking.header.last;
         let result = match taking.writer.take() {
-            None => snapshots.begin(&taking.header).map(Step::Go),
+            None => snapshots.begin(&taking.header).map(Box::new).map(Step::Go),
             Some(mut writer) => match taking
                 .view
                 .chunks_of(self.chunk_bytes)
                 .nth(writer.chunks() as usize)
             {
-                Some(chunk) => writer.write_chunk(&chunk).map(|()| Step::Go(writer)),
+                Some(chunk) => writer.write_chunk(&chunk).map(|()| Step::Go(Box::new(writer))),
                 None => writer.commit().map(Step::End),
             },
         };
         let result = match result {
             Ok(Step::Go(writer)) => {
-                taking.writer = Some(writer);
+                taking.writer = Some(*writer);
                 return Some(taking);
             }
             Ok(Step::End(committed)) => {
