@@ -44,7 +44,7 @@ pub use acl::auth::User;
 pub(crate) use acl::auth::{LimitsByUser, PasswordPolicy};
 pub(crate) use acl::changes::declare_user;
 pub(crate) use acl::exact::exact_rules;
-pub(crate) use acl::migration::changed_rights;
+pub(crate) use acl::migration::{changed_rights, gained_rights};
 pub use acl::password::PasswordHash;
 pub(crate) use acl::password::sha256_hex;
 pub use acl::rule::Rule;

@@ -65,10 +65,16 @@ fn applies(rule: Rule, entry: Entry) -> bool {
         RuleTarget::Category(name @ "connection") => is_in(name) && !is_withheld,
         RuleTarget::Category(name) => is_in(name) && (rule.allows || !is_open(entry)),
         RuleTarget::Command(_) if rule.names(entry) => !is_withheld,
-        RuleTarget::Command(id) => !rule.allows && DENIED_WITH.contains(&(entry.spec.name, name_of(id))),
+        RuleTarget::Command(_) => also_denies(rule, entry),
         RuleTarget::Subcommand(..) => rule.names(entry),
         RuleTarget::Absent(_) => false,
     }
+}
+
+/// Whether a rule that names another command also denied this one.
+pub(super) fn also_denies(rule: Rule, entry: Entry) -> bool {
+    let is_related = |id| DENIED_WITH.contains(&(entry.spec.name, name_of(id)));
+    !rule.allows && matches!(rule.target, RuleTarget::Command(id) if is_related(id))
 }
 
 fn is_open(entry: Entry) -> bool {

@@ -65,6 +65,27 @@ pub(crate) fn changed_rights(users: &[User]) -> Vec<String> {
     users.iter().filter_map(notice).collect()
 }
 
+/// The notice for a user in Redis's files who gains commands. Its rules had Redis's meaning, except that some also
+/// denied related commands.
+pub(crate) fn gained_rights(user: &StoredUser) -> Option<String> {
+    let rules = Migration::default().rules_of(user);
+    let is_gained = |entry: &Entry| {
+        let mut later = rules.iter().rev().take_while(|rule| !rule.applies_to(*entry));
+        rule::allows(&rules, *entry) && later.any(|rule| level8::also_denies(*rule, *entry))
+    };
+    let gained = commands::specs().filter(|spec| Entry::family(spec).any(|entry| is_gained(&entry)));
+    let names = Vec::from_iter(gained.map(|spec| spec.name.to_ascii_lowercase()));
+    (!names.is_empty()).then(|| {
+        format!(
+            "the user {} gains {}, as in Redis; up to release 0.1.7, its other rules denied that. To keep its rights, \
+             append -{}",
+            String::from_utf8_lossy(&user.name),
+            names.join(", "),
+            names.join(" -")
+        )
+    })
+}
+
 fn change(rules: &[Rule]) -> Option<String> {
     let pairs = rights(rules);
     let names = |verb: &str, pair: (bool, bool)| {
@@ -192,6 +213,22 @@ mod tests {
                 Rule::parse(&format!("{}{}", ["+", "-"][below(2)], group[below(group.len())])).unwrap()
             });
             assert_keeps_rights(&Vec::from_iter(random));
+        }
+    }
+
+    #[test]
+    fn a_user_in_the_files_of_redis_is_named_if_it_gains_commands() {
+        for (rules, remedy) in [
+            ("+@all -flushall -eval", Some("append -swapdb -fcall -function")),
+            ("+@all -flushall -eval -swapdb -fcall -function", None),
+            ("-flushall +@all", None),
+            ("+@all -flushall +swapdb", None),
+            ("+@read -flushall", None),
+        ] {
+            let rules = Vec::from_iter(rules.split(' ').map(Bytes::from));
+            let notice = gained_rights(&crate::client::declare_user("u", &rules, false).unwrap());
+            let found = notice.as_deref().and_then(|text| text.rsplit(", ").next());
+            assert_eq!(found, remedy, "{rules:?}");
         }
     }
 

@@ -73,7 +73,7 @@ impl Rule {
         !self.allows && entry.own().denied_with.iter().any(is_target)
     }
 
-    fn applies_to(self, entry: Entry) -> bool {
+    pub(super) fn applies_to(self, entry: Entry) -> bool {
         let covers = match self.target {
             RuleTarget::All => true,
             RuleTarget::Category(name) => categories::is_in(entry, name),

@@ -32,6 +32,7 @@ use std::ffi::OsString;
 use self::settings::{client_addresses, ineffective, settings};
 pub(super) use self::volume::any_redis_file;
 use super::{Failure, serve, tell, warn};
+use crate::client::gained_rights;
 use crate::logging::Logging;
 use crate::script::REDIS_VERSION;
 
@@ -66,6 +67,7 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     if !given.is_empty() && process::needs_restart(&flags) {
         return Ok(process::restart(name, &arguments, &flags)?);
     }
+    notes.extend(flags.users.declared()?.values().filter_map(gained_rights));
     peers::protect(&flags, &mut settings);
     settings.check_exposure().map_err(Failure::usage)?;
     volatile::found_again(&mut settings);
