@@ -1,8 +1,8 @@
 //! A blank data directory stores no data: its node keeps the state in memory only, and writes no entry or snapshot.
 //!
 //! It is also [`volatile`](super::volatile), and has a second mark of the same kind. No node starts from it twice, so
-//! whoever prepares a start must remove it. [`Storage::fill`] turns it into an ordinary directory. The mark goes last, so
-//! a crash leaves a directory that is either blank or complete.
+//! whoever prepares a start must remove it. [`Storage::fill`] turns it into an ordinary directory. The mark goes last,
+//! so a crash leaves a directory that is either blank or complete.
 
 use std::path::Path;
 

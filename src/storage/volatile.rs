@@ -93,8 +93,8 @@ impl<F: Fs> Storage<F> {
         }
     }
 
-    /// Removes the marks if writes are synced from now on. Every file must be synced. Recovery has verified them, and no
-    /// other node has relied on them, so the directory is as reliable as any.
+    /// Removes the marks if writes are synced from now on. Every file must be synced. Recovery has verified them, and
+    /// no other node has relied on them, so the directory is as reliable as any.
     pub(super) fn end_volatility(&mut self) -> Result<(), PersistError> {
         if !self.is_volatile || !self.options.fsync {
             return Ok(());

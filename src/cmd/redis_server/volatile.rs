@@ -1,8 +1,8 @@
 //! A server with persistence turned off: it stores no data, and each start is like its first.
 //!
-//! The flags alone do not decide that. Earlier releases stored the data in spite of them, and users may rely on it, so a
-//! data directory that has data keeps it. One that has ever synced continues to, and so does a node that can have peers,
-//! because Raft relies on it. One that has not waits for no sync, and is discarded if it is corrupt.
+//! The flags alone do not decide that. Earlier releases stored the data in spite of them, and users may rely on it, so
+//! a data directory that has data keeps it. One that has ever synced continues to, and so does a node that can have
+//! peers, because Raft relies on it. One that has not waits for no sync, and is discarded if it is corrupt.
 
 use std::path::Path;
 use std::time::Duration;
@@ -41,7 +41,8 @@ pub(super) fn configure(settings: &mut Settings) -> String {
         return match stores_nothing(settings) {
             true => "persistence is off: the data is only in memory, and a restart loads the last save, if any",
             false => "persistence is off: writes wait for no sync. This data directory still stores the data, or its \
-                      history, so it survives a restart. After a power failure, the node starts with older data or none",
+                      history, so it survives a restart. After a power failure, the node starts with older data or \
+                      none",
         }
         .into();
     };

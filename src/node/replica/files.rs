@@ -37,7 +37,8 @@ impl<C> Replica<C> {
         self.space.lacks_files() && !self.space.is_gone()
     }
 
-    /// What must replace the log, if files are lost or it `is_requested`. Call it when a snapshot has just been adopted.
+    /// What must replace the log, if files are lost or it `is_requested`. Call it when a snapshot has just been
+    /// adopted.
     pub(in crate::node) fn log_to_rewrite(&self, is_requested: bool) -> Option<(EntryId, Vec<Entry>)> {
         (is_requested || self.space.lacks_files()).then(|| self.cx.raft.submitted_after_snapshot())?
     }

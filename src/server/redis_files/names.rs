@@ -1,7 +1,8 @@
 //! The names of Redis's files with which a data directory was last used.
 //!
 //! Redis's instances can share `dir` if their files have different names. The data directory has one name, so it must
-//! not serve a second instance. A directory without this record, as of an earlier release, goes to the first that starts.
+//! not serve a second instance. A directory without this record, as of an earlier release, goes to the first that
+//! starts.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -40,8 +41,8 @@ impl Names {
         }
     }
 
-    /// The directive that makes `new` another instance, with its old and its new value. A name counts only if it selects
-    /// the data.
+    /// The directive that makes `new` another instance, with its old and its new value. A name counts only if it
+    /// selects the data.
     fn conflict<'a>(&'a self, new: &'a Names) -> Option<(&'static str, &'a str, &'a str)> {
         let uses_dump = !self.appendonly || !new.appendonly;
         [
