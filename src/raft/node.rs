@@ -174,12 +174,7 @@ impl Raft {
             membership: recovered.membership,
             membership_index: recovered.membership_index,
         };
-        let mut memberships = Memberships::new(snapshot.membership_index, snapshot.membership.clone());
-        for entry in applied_memberships.iter().chain(&recovered.entries) {
-            if let Payload::Membership(membership) = &entry.payload {
-                memberships.append(entry.id.index, (**membership).clone());
-            }
-        }
+        let memberships = memberships_after(&snapshot, applied_memberships.iter().chain(&recovered.entries));
         let log = Log::after(applied, applied_bytes, recovered.entries);
         let mut rng = Rng::new(options.seed);
         let mut raft = Raft {
@@ -756,4 +751,15 @@ pub enum RoleName {
     Follower,
     /// Asks for pre-votes or votes.
     Candidate,
+}
+
+/// The memberships of a snapshot and of the entries that follow it.
+fn memberships_after<'a>(snapshot: &SnapshotHeader, entries: impl Iterator<Item = &'a Entry>) -> Memberships {
+    let mut memberships = Memberships::new(snapshot.membership_index, snapshot.membership.clone());
+    for entry in entries {
+        if let Payload::Membership(membership) = &entry.payload {
+            memberships.append(entry.id.index, (**membership).clone());
+        }
+    }
+    memberships
 }

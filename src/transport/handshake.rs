@@ -303,9 +303,9 @@ impl Identity {
             None => Ok(()),
             Some(level) if peer.max_level() < level => Ok(self.check_level(peer)?),
             Some(_) => Err(format!(
-                "node {} has not proved that it has the password of node {}: give both the same cluster.secret_file, or \
-                 as redis-server the same --requirepass or users. If one runs an earlier release, upgrade it, or give \
-                 the other the cluster's feature level as cluster.max_feature_level",
+                "node {} has not proved that it has the password of node {}: give both the same cluster.secret_file, \
+                 or as redis-server the same --requirepass or users. If one runs an earlier release, upgrade it, or \
+                 give the other the cluster's feature level as cluster.max_feature_level",
                 peer.claim.node_id, self.node_id
             )
             .into()),

@@ -1,4 +1,5 @@
-//! The secret that the members store, with which they admit each other while their configured secrets or passwords differ.
+//! The secret that the members store, with which they admit each other while their configured secrets or passwords
+//! differ.
 //!
 //! It is never in the log or the state, so no snapshot, backup or history has it. A node that has one sends it to each
 //! member that it has connected to, and again when it changes. The recipient keeps the greater of the two, so all

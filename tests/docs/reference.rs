@@ -64,7 +64,7 @@ fn error_codes_match_the_source() {
 /// Parses a minimal configuration with these keys set to these TOML values. It overrides `node.data_dir`, whose default
 /// a unit test checks.
 fn parse(settings: &[(&str, &str)]) -> Result<Settings, ConfigError> {
-    let members = r#"[{ id = 1, peer = "127.0.0.1:7239", client = "127.0.0.1:7238" }]"#;
+    let members = r#"[{ id = 1, peer = "a:7239", client = "a:7238" }]"#;
     let mut keys = BTreeMap::from([("node.id", "1"), ("cluster.members", members)]);
     keys.extend(settings.iter().copied());
     let lines: Vec<String> = keys
