@@ -9,6 +9,14 @@ use super::ConnectionAction;
 /// The user for AUTH without a name, and for all clients if no users are configured.
 pub(crate) const DEFAULT_USER: &str = "default";
 
+/// The request with which raftline's own tools identify the cluster on each connection. They handle every error code,
+/// and need it to know that a write was not executed.
+pub(crate) const TOOL_HANDSHAKE: &[u8] =
+    b"*4\r\n$4\r\nINFO\r\n$11\r\npersistence\r\n$11\r\nreplication\r\n$4\r\nraft\r\n";
+
+/// Stands for the fields that the tools read from that reply. A user who may not run INFO gets only those.
+pub(crate) const IDENTITY: &str = "identity";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Login {
     pub(crate) user: Bytes,

@@ -13,6 +13,7 @@ use crate::base::address::split_address;
 use crate::base::platform::{ProcessStats, machine_memory_bytes};
 use crate::base::words::printable;
 use crate::client::Service;
+use crate::client::commands::login::IDENTITY;
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::service::persona::{Persona, Trait};
 
@@ -49,14 +50,6 @@ const NOT_BY_DEFAULT: [&str; 2] = ["commandstats", STAGES];
 
 /// Omitted even from `INFO all`, whose callers expect Redis's sections.
 const STAGES: &str = "stages";
-
-/// The request with which raftline's own tools identify the cluster on each connection. They handle every error code,
-/// and need it to know that a write was not executed.
-pub(crate) const TOOL_HANDSHAKE: &[u8] =
-    b"*4\r\n$4\r\nINFO\r\n$11\r\npersistence\r\n$11\r\nreplication\r\n$4\r\nraft\r\n";
-
-/// Stands for the fields that the tools read from that reply. A user who may not run INFO gets only those.
-pub(crate) const IDENTITY: &str = "identity";
 
 /// Renders the default sections, all of them, or those requested by lowercase name.
 pub(crate) fn info(

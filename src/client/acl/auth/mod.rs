@@ -23,12 +23,11 @@ use super::permissions::{Permissions, Rights};
 use super::rule::Rule;
 use super::verifier::{self, Verifier};
 use crate::base::lock;
-use crate::client::commands::login::{DEFAULT_USER, Login, Password};
+use crate::client::commands::login::{DEFAULT_USER, IDENTITY, Login, Password, TOOL_HANDSHAKE};
 use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{
     self, Action, CommandId, ConnectionAction, Page, TransactionAction, err, flag,
 };
-use crate::client::introspection::info::{IDENTITY, TOOL_HANDSHAKE};
 pub(crate) use requirepass::PasswordPolicy;
 
 /// A configured user.

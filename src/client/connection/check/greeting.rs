@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::client::commands::login::TOOL_HANDSHAKE;
 use crate::client::commands::{Action, ConnectionAction};
 use crate::client::connection::state::Context;
-use crate::client::introspection::info::TOOL_HANDSHAKE;
 use crate::client::protocol::codec::Protocol;
 use crate::client::service::Service;
 use crate::kv::{Code, Error, Reply};

@@ -1,9 +1,9 @@
 //! Shows valid requests to those who watch them: monitors, the rules for client libraries, and the audit log.
 
 use crate::client::commands::administration::{Administration, UserChange};
+use crate::client::commands::login::TOOL_HANDSHAKE;
 use crate::client::commands::{Action, Local};
 use crate::client::connection::state::{Context, HANDSHAKE_MAX, Probe};
-use crate::client::introspection::info::TOOL_HANDSHAKE;
 use crate::client::service::audit;
 use crate::kv::{Argv, Error};
 
