@@ -63,6 +63,7 @@ struct State {
     /// The [`DataVersion`] of Redis's files, as far as it is known.
     digest: Option<u64>,
     changes: Option<u64>,
+    flushes: Option<u64>,
     written_at_s: Option<u64>,
     /// Why Redis's files need the operator's attention.
     problem: Option<&'static str>,
@@ -241,19 +242,29 @@ impl Saves {
 
     /// Changes count from this version on, unless there has been a save.
     pub(crate) fn on_replayed(&self, version: DataVersion) {
-        lock(&self.state).changes.get_or_insert(version.changes);
+        let mut state = lock(&self.state);
+        state.changes.get_or_insert(version.changes);
+        state.flushes.get_or_insert(version.flushes);
     }
 
     pub(crate) fn on_written(&self, version: DataVersion) {
         let mut state = lock(&self.state);
         (state.digest, state.changes) = (Some(version.digest), Some(version.changes));
         (state.written_at_s, state.last_failed) = (Some(unix_time().as_secs()), false);
-        state.problem = None;
+        (state.flushes, state.problem) = (Some(version.flushes), None);
     }
 
     /// When Redis's files were written, or else when the node started. `None` if it keeps no such files.
     pub(crate) fn written_at_s(&self) -> Option<u64> {
         lock(&self.state).written_at_s
+    }
+
+    /// Whether a `FLUSHALL` needs a save. Redis saves at once if it has rules, so that no start brings the keys back.
+    pub(crate) fn has_unsaved_flush(&self, now: DataVersion) -> bool {
+        let has_rules = !lock(&self.rules).is_empty();
+        let state = lock(&self.state);
+        // Without a digest, the files are not this node's last save, and may be a backup to restore.
+        has_rules && state.digest.is_some() && state.flushes.is_some_and(|saved| now.flushes > saved)
     }
 
     /// How many changes Redis's files lack, if the node keeps any. Only 0 is exact.

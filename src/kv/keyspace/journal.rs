@@ -62,6 +62,8 @@ pub(in crate::kv) struct Journal {
     pub(in crate::kv) expired: u64,
     /// The number of keys that were evicted from the cache databases.
     pub(in crate::kv) evicted: u64,
+    /// The number of times that `FLUSHALL` was applied.
+    pub(in crate::kv) flushes: u64,
     /// The number of times that `SCRIPT FLUSH` was applied.
     pub(in crate::kv) script_flushes: u64,
     /// The number of elements that were returned to their keys.

@@ -343,6 +343,7 @@ impl DbMut<'_> {
 
     /// Removes all keys of all databases.
     pub(in crate::kv) fn flush_all(&mut self) {
+        self.store.journal.flushes += 1;
         self.store.unconfirmed.flush_all();
         self.store.waiters.flush(None);
         let used: Vec<DbIndex> = self.store.databases.iter().map(|(db, _)| db).collect();

@@ -58,6 +58,8 @@ pub(crate) struct DataVersion {
     pub(crate) digest: u64,
     /// The changes of keys since this store was created.
     pub(crate) changes: u64,
+    /// How often `FLUSHALL` was applied since then.
+    pub(crate) flushes: u64,
 }
 
 impl Store {
@@ -148,6 +150,7 @@ impl Store {
         DataVersion {
             digest: self.data_digest(),
             changes: self.journal.recorded_changes,
+            flushes: self.journal.flushes,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Saves Redis's files on request, when a `save` rule is due, and at a clean stop.
+//! Saves Redis's files on request, when a `save` rule is due, after `FLUSHALL`, and at a clean stop.
 //!
 //! One save runs at a time, on its own thread, from a copy of the state. That copy keeps overwritten data alive, so the
 //! node paces writes near its memory limit as it does during a snapshot.
@@ -190,7 +190,8 @@ impl Saver {
             drop(turn);
             let is_due = |&(after, changes): &(u64, u64)| (after <= seconds).then_some(changes);
             let least = lock(&saves.rules).iter().filter_map(is_due).min();
-            let has_due_rule = least.is_some() && saves.changes(self.version().await) >= least;
+            let has_due_rule = least.is_some() && saves.changes(self.version().await) >= least
+                || saves.has_unsaved_flush(self.node.data_version());
             if (has_due_rule || saves.is_rewrite_scheduled()) && saves.begin() {
                 let has_succeeded = self.save(Cause::Rule).await.is_ok();
                 saves.end(has_succeeded);

@@ -93,6 +93,31 @@ fn an_error_stops_nothing() {
 const DISCARDED: &str = "discarded unsaved writes";
 
 #[test]
+fn nosave_brings_back_no_key_that_flushall_has_deleted() {
+    for (flags, flush, restores, expected) in [
+        (&[][..], "FLUSHALL", false, ""),
+        (&[], "FLUSHALL", true, "v"),
+        (&[], "FLUSHDB", false, "v"),
+        (NO_RULES, "FLUSHALL", false, "v"),
+    ] {
+        for program in programs() {
+            let volume = Volume::new(flags);
+            let mut server = volume.start(&program);
+            server.run("SET k v");
+            server.run("SAVE");
+            let backup = volume.backup();
+            server.run(flush);
+            shut_down(&mut server, "NOSAVE");
+            if restores {
+                volume.restore(&backup);
+            }
+            let found = volume.start(&program).value();
+            assert_eq!(found, expected, "{flags:?} {flush} {restores} {program:?}");
+        }
+    }
+}
+
+#[test]
 fn after_nosave_the_files_of_redis_are_current() {
     let other = stopped_with("other", &[]);
     for (flags, dump, expected) in [

@@ -63,6 +63,12 @@ impl Saver {
 
     /// Does what can fail, and logs the error. Returns the revision that it has saved.
     async fn prepare_stop(&self, options: Shutdown, turn: &mut Turn) -> Result<Option<u64>> {
+        if options.save == Some(false) {
+            self.watch(turn).await;
+            if self.service.saves.has_unsaved_flush(self.version().await) {
+                self.save_in_turn(Cause::Rule, turn).await?;
+            }
+        }
         let revision = match self.last_save(options.save).filter(|_| !options.is_forced) {
             Some(writes_dump) => Some(self.save_in_turn(Cause::Shutdown { writes_dump }, turn).await?),
             None => None,
