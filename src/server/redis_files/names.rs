@@ -45,16 +45,12 @@ impl Names {
     /// selects the data.
     fn conflict<'a>(&'a self, new: &'a Names) -> Option<(&'static str, &'a str, &'a str)> {
         let uses_dump = !self.appendonly || !new.appendonly;
+        let uses_log = self.appendonly || new.appendonly;
         [
             (uses_dump, "dbfilename", &self.dbfilename, &new.dbfilename),
+            (uses_log, "appenddirname", &self.appenddirname, &new.appenddirname),
             (
-                new.appendonly,
-                "appenddirname",
-                &self.appenddirname,
-                &new.appenddirname,
-            ),
-            (
-                new.appendonly,
+                uses_log,
                 "appendfilename",
                 &self.appendfilename,
                 &new.appendfilename,

@@ -19,6 +19,7 @@ fn a_server_never_serves_the_keys_of_one_with_other_files() {
         (&[], &["--dbfilename", "b.rdb", "--save", ""], "dbfilename"),
         (APPEND_ONLY, &["--dbfilename", "b.rdb"], "dbfilename"),
         (&[], other_log, "appendfilename"),
+        (other_log, &[], "appendfilename"),
         (APPEND_ONLY, other_log, "appendfilename"),
         (
             APPEND_ONLY,
