@@ -1,7 +1,7 @@
 # Three nodes. docs/operations/kubernetes.md explains how to build the image and create the Secret.
 # make-manifest generates this file from config/helm. Set the image and the replicas in a copy of your own.
 ---
-# Without tls.peer, any host that reaches the peer port can act as a member.
+# Only the nodes need the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -86,6 +86,23 @@ fn a_member_without_the_secret_gets_no_data() {
     assert_excluded_without_secret(&mut with_secret(&raftline()));
 }
 
+/// The absent founder keeps the cluster at a level that earlier releases support.
+#[test]
+fn a_restart_does_not_open_a_new_cluster_to_earlier_releases() {
+    let mut cluster = with_secret(&raftline());
+    for id in cluster.ids() {
+        cluster.kill_9(id);
+        cluster.wipe(id);
+    }
+    for _ in 0..2 {
+        [1, 2].into_iter().for_each(|id| cluster.restart(id));
+        cluster.leader_among(&[1, 2]);
+        put_eventually(&mut cluster.client(1), "SET k v");
+        [1, 2].into_iter().for_each(|id| cluster.kill_9(id));
+    }
+    assert_eq!(cluster.logged(1, &["admits earlier releases"]), [""; 0]);
+}
+
 #[test]
 fn the_secret_changes_one_node_at_a_time() {
     let mut cluster = with_secret(&raftline());

@@ -99,12 +99,14 @@ mod with_binary {
             return skip("needs the released binaries; run .ci/release-checks upgrade");
         };
         let mut cluster = with_secret(&old);
+        cluster.await_level(FeatureLevel::V8.0);
         under_load(&mut cluster, &v0_1_7::RELEASE, |cluster, progress| {
             for id in cluster.ids() {
                 replace(cluster, id, &raftline());
                 cluster.make_leader(id);
                 progress();
             }
+            cluster.told(1, &["admits earlier releases"]);
             assert_level_rises(cluster);
         });
         assert_excluded_without_secret(&mut cluster);

@@ -29,7 +29,7 @@ spec:
   ports:
     - {name: client, port: 7238}
 ---
-# Without tls.peer, any host that reaches the peer port can act as a member.
+# Only the nodes need the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -23,23 +23,25 @@ fn proof_level(settings: &Settings) -> FeatureLevel {
     }
 }
 
-/// Whether the log has raised the cluster to that level. A leader proposes it only after every member was upgraded, so
-/// the entry need not be committed.
-pub(super) fn is_upgraded(settings: &Settings, loaded: &Loaded) -> bool {
-    let needed = proof_level(settings);
-    let raises = |entry: &Entry| match &entry.payload {
-        Payload::Command(bytes) => {
-            matches!(decode_control(bytes), Some(Control::RaiseLevel(level)) if level >= needed)
-        }
-        _ => false,
+/// The level to which the log has raised the cluster. A leader proposes a level only after every member was upgraded,
+/// so the entry need not be committed.
+pub(super) fn logged_level(loaded: &Loaded) -> FeatureLevel {
+    let raised = |entry: &Entry| match &entry.payload {
+        Payload::Command(bytes) => match decode_control(bytes)? {
+            Control::RaiseLevel(level) => Some(level),
+            _ => None,
+        },
+        _ => None,
     };
-    loaded.store.level() >= needed || loaded.recovered.entries.iter().any(raises)
+    let levels = loaded.recovered.entries.iter().filter_map(raised);
+    levels.fold(loaded.store.level(), FeatureLevel::max)
 }
 
-/// A new or single node has no older peers, unless the operator has pinned the level for them.
+/// A new or single node has no older peers, unless the operator has pinned the level for them. A cluster at the lowest
+/// level counts as new: it stays there until all of its founders have connected.
 pub(super) fn choose(
     settings: &Settings,
-    is_upgraded: bool,
+    logged_level: FeatureLevel,
     identity: &Identity,
     members: &Membership,
     dir: &Path,
@@ -50,7 +52,10 @@ pub(super) fn choose(
     let is_pinned = settings.max_feature_level.is_some_and(|pin| pin < level.0);
     let required_from_level = if settings.admits_unproven_peers {
         u32::MAX
-    } else if secret.is_some() && !is_upgraded && (has_peers || is_pinned) {
+    } else if secret.is_some()
+        && logged_level < level
+        && (has_peers && logged_level > FeatureLevel::BASE || is_pinned)
+    {
         tracing::warn!(
             "the peer port admits earlier releases without the secret, until the cluster reaches feature level {level}"
         );

@@ -62,7 +62,7 @@ pub async fn run_with(
         loaded = load(options.storage, options.membership, auto_join, archive.clone(), state, &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
     };
-    let is_upgraded = peer_password::is_upgraded(&settings, &loaded);
+    let level = peer_password::logged_level(&loaded);
     let memory = memory_limit(&queue, &loaded, &dir);
     let (mut storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
@@ -78,7 +78,7 @@ pub async fn run_with(
     let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
     let listener = Some(listener).filter(|_| !settings.rejects_peers);
-    let password = peer_password::choose(&settings, is_upgraded, &identity, raft.membership(), &dir);
+    let password = peer_password::choose(&settings, level, &identity, raft.membership(), &dir);
     let stored_secret = password.stored.clone();
     let (transport, events) =
         Transport::start_on(options.transport, listener, password, members, random_u64()?);
