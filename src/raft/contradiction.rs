@@ -6,13 +6,14 @@
 //! Only an entry that the leader has committed counts. An uncommitted one can come from a deposed leader, whose
 //! successor's term this server forgot in a crash.
 //!
-//! Entry IDs do not show every contradiction. A leader's snapshot beyond this server's commit index has no earlier
-//! IDs, and a leader that reuses a term also reuses them.
+//! A leader that has forgotten a term can reuse it. Any entry with a known ID and another payload shows that.
+//!
+//! This needs the leader's entries. Its snapshot beyond this server's commit index shows no contradiction.
 
 use super::message::AppendEntries;
 use super::node::Raft;
 use super::skip::SKIP_DISTANCE_MIN;
-use super::types::{EntryId, Index, Term};
+use super::types::{Entry, EntryId, Index, Term};
 
 impl Raft {
     /// Tells a restarted server about an entry that it had committed. It still waits for a leader before it applies it.
@@ -40,7 +41,20 @@ impl Raft {
     /// Returns whether the request contradicts a committed entry.
     #[cold]
     pub(super) fn notice_contradicting_entries(&mut self, request: &AppendEntries) -> bool {
-        let committed = request.leader_commit.min(self.known_commit_index());
+        let known = self.known_commit_index();
+        let is_reused = |theirs: &&Entry| {
+            let ours = self
+                .log
+                .entry(theirs.id.index)
+                .filter(|ours| ours.id == theirs.id);
+            ours.is_some_and(|ours| ours.payload != theirs.payload)
+        };
+        let mut entries = request.entries.iter().take_while(|entry| entry.id.index <= known);
+        if let Some(reused) = entries.find(is_reused) {
+            self.contradict(reused.id);
+            return true;
+        }
+        let committed = request.leader_commit.min(known);
         let ids = [request.prev_log]
             .into_iter()
             .chain(request.entries.iter().map(|entry| entry.id));
@@ -60,21 +74,27 @@ impl Raft {
             None if known == base.index && base.index.0 - theirs.index.0 > SKIP_DISTANCE_MIN / 2 => false,
             None => theirs.term > base.term,
         };
-        if differs && !std::mem::replace(&mut self.is_contradicted, true) {
+        if differs {
+            self.contradict(theirs);
+        }
+        differs
+    }
+
+    fn contradict(&mut self, theirs: EntryId) {
+        if !std::mem::replace(&mut self.is_contradicted, true) {
             tracing::error!(
-                %theirs, committed = %known,
+                %theirs, committed = %self.known_commit_index(),
                 "the leader contradicts entries that this node has committed, so the cluster has lost acknowledged \
                  writes: a member was started from an old copy of its data directory, or its disk lost writes",
             );
         }
-        differs
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Entry, Envelope, HardState, Message, NodeId, Options, Payload, Recovered, Ticks};
+    use crate::raft::{Envelope, HardState, Message, NodeId, Options, Payload, Recovered, Ticks};
 
     fn id((index, term): (u64, u64)) -> EntryId {
         let (index, term) = (Index(index), Term(term));
@@ -105,11 +125,15 @@ mod tests {
 
     /// The leader of term 2 sends its first entry, at `index`.
     fn receive(raft: &mut Raft, index: u64, leader_commit: u64) {
+        receive_entry(raft, entry((index, 2)), leader_commit);
+    }
+
+    fn receive_entry(raft: &mut Raft, entry: Entry, leader_commit: u64) {
         let request = AppendEntries {
             session: 1,
             sequence: 1,
-            prev_log: id((index - 1, 1)),
-            entries: vec![entry((index, 2))],
+            prev_log: id((entry.id.index.0 - 1, 1)),
+            entries: vec![entry],
             leader_commit: Index(leader_commit),
             read_round: 0,
         };
@@ -134,6 +158,15 @@ mod tests {
             receive(&mut raft, index, leader_commit);
             let found = (raft.is_contradicted(), raft.log().last());
             assert_eq!(found, (is_contradicted, id(last)), "{index} {leader_commit}");
+        }
+    }
+
+    #[test]
+    fn an_entry_with_a_known_id_and_another_payload_contradicts() {
+        for (payload, is_contradicted) in [(Payload::Noop, false), (Payload::Command("a".into()), true)] {
+            let (mut raft, id) = (follower(10, 4, 12), id((12, 1)));
+            receive_entry(&mut raft, Entry { id, payload }, 11);
+            assert_eq!(raft.is_contradicted(), is_contradicted);
         }
     }
 
