@@ -94,7 +94,8 @@ impl<'a> Doubts<'a> {
             is_answered: all.clone().all(|ids| ids.stated.is_some()),
             names_max: if names_all { usize::MAX } else { NAMES_MAX },
         };
-        (!doubts.counters.is_empty() && !doubts.keys.is_empty()).then_some(doubts)
+        let has_ids = !doubts.counters.is_empty() || all.clone().any(|ids| ids.namesakes.has_numbers());
+        (has_ids && !doubts.keys.is_empty()).then_some(doubts)
     }
 
     fn line(&self, names: &[&str], noun: &str, fact: &str) -> String {
@@ -110,7 +111,9 @@ impl<'a> Doubts<'a> {
 
 impl fmt::Display for Doubts<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.line(&self.counters, "counter", "started again"))?;
+        if !self.counters.is_empty() {
+            writeln!(f, "{}", self.line(&self.counters, "counter", "started again"))?;
+        }
         f.write_str(&self.line(
             &self.keys,
             "key",

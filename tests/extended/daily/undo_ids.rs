@@ -50,6 +50,18 @@ fn the_stated_fact_decides_and_without_it_nothing_is_written() {
 }
 
 #[test]
+fn ids_need_no_increment() {
+    for source in ["SET n 1", "ZINCRBY ids 1 user", "RPUSH users bob"] {
+        let cluster = after(&format!("{OLD}; {source}; HSET user:1 name bob"));
+        let texts = ["same name: 'user:1'", "pass --ids kept or --ids reused"];
+        expect(&cluster, "raftline undo last --merge --yes", 1, &texts);
+        assert_eq!(cluster.call(1, "DBSIZE"), Reply::Integer(2), "{source}");
+        expect(&cluster, "raftline undo last --merge --yes --ids reused", 1, &[]);
+        assert!(!is_merged(&cluster), "{source}");
+    }
+}
+
+#[test]
 fn the_printed_commands_keep_records_apart() {
     let cluster = after(&format!("{OLD}; {REGISTER}"));
     let mut command = "raftline undo last --yes --ids reused".to_owned();

@@ -158,6 +158,15 @@ impl Namesakes {
         all
     }
 
+    /// Whether a name or field with a number may stand for two records. An application can number its records without
+    /// an increment, such as by the length of a list.
+    pub(crate) fn has_numbers(&self) -> bool {
+        let is_numbered = |((db, name), fields): (&Name, &BTreeSet<Vec<u8>>)| {
+            !fields.is_empty() || self.id_in(*db, name).is_some()
+        };
+        self.records.iter().any(is_numbered)
+    }
+
     /// What it means for a deleted key if each namesake is another record.
     pub(crate) fn role(&self, name: &[u8], key: &DeletedKey<'_>) -> IdRole {
         let mut role = IdRole::default();
