@@ -50,12 +50,12 @@ pub(crate) use acl::password::sha256_hex;
 pub use acl::rule::Rule;
 pub(crate) use census::{STANDALONE_NODE_ID_MAX, serve_census};
 pub(crate) use commands::administration::Shutdown;
-pub(crate) use commands::concerns_all_shards;
 pub(crate) use commands::first_key;
 pub(crate) use commands::login::DEFAULT_USER;
 pub(crate) use commands::renames::rename_command;
 pub(crate) use commands::request_keys;
 pub(crate) use commands::secrets::has_secret;
+pub(crate) use commands::{changes_all_keys, concerns_all_shards};
 #[doc(hidden)]
 pub use compat::deterministic_service;
 pub use connection::{Ends, serve_connection};

@@ -148,11 +148,7 @@ pub(crate) fn request_keys(request: &[bytes::Bytes]) -> Vec<&bytes::Bytes> {
 
 /// Whether a request is meant for all keys, or for something of which each shard has a copy.
 pub(crate) fn concerns_all_shards(request: &[bytes::Bytes]) -> bool {
-    let argv: Argv = request.iter().cloned().collect();
-    let argv = match argv.get(0).and_then(find).and_then(|spec| spec.wraps) {
-        Some(at) if at < argv.len() => argv.from(at),
-        _ => argv,
-    };
+    let argv = unwrapped(request);
     let Some(entry) = argv.get(0).and_then(find).map(|spec| Entry::of(spec, &argv)) else {
         return false;
     };
@@ -165,6 +161,23 @@ pub(crate) fn concerns_all_shards(request: &[bytes::Bytes]) -> bool {
     };
     entry.has(flag::WHOLE_KEYSPACE | flag::CHANGES_ALL_SHARDS)
         || entry.keys().is_empty() && parse(&argv).is_ok_and(lists)
+}
+
+/// Whether a request writes, and is meant for all keys.
+pub(crate) fn changes_all_keys(request: &[bytes::Bytes]) -> bool {
+    let argv = unwrapped(request);
+    let entry = argv.get(0).and_then(find).map(|spec| Entry::of(spec, &argv));
+    entry.is_some_and(|entry| entry.has(flag::WRITE) && !entry.has(flag::CHANGES_ALL_SHARDS))
+        && concerns_all_shards(request)
+}
+
+/// The request without `ONCE` or `SEQ`.
+fn unwrapped(request: &[bytes::Bytes]) -> Argv {
+    let argv: Argv = request.iter().cloned().collect();
+    match argv.get(0).and_then(find).and_then(|spec| spec.wraps) {
+        Some(at) if at < argv.len() => argv.from(at),
+        _ => argv,
+    }
 }
 
 /// Looks up a command that a script calls but the node does not serve. This includes those that Redis forbids there.

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use super::print::{self, Style};
 use super::{Shell, Stop, feed};
 use crate::base::slot::SlotRange;
-use crate::client::{changes_all_shards, concerns_all_shards};
+use crate::client::{changes_all_keys, changes_all_shards, concerns_all_shards};
 use crate::cmd::remote::{Caller, Reply, Shard, Unreachable, name};
 use crate::cmd::{Failure, say, warn};
 
-/// Where a change of users, functions or settings goes.
+/// Where a change of users, functions or settings goes. A write for all keys needs `OneShard` or `--all-shards`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
     AllShards,
@@ -32,7 +32,20 @@ pub(super) async fn call(
     reach: Reach,
 ) -> Result<(Reply, bool), Unreachable> {
     let is_unsharded = caller.affinity().slots().is_none() && !caller.affinity().is_pending();
-    if reach == Reach::OneShard || is_unsharded || !changes_all_shards(args) {
+    if reach == Reach::OneShard || is_unsharded {
+        return Ok((caller.call(args).await?, false));
+    }
+    if changes_all_keys(args)
+        && caller
+            .affinity()
+            .slots()
+            .is_some_and(|slots| slots != SlotRange::ALL)
+    {
+        caller.not_executed(&name(args));
+        let text = "ERR not sent: this command would change only one shard; pass --all-shards or --one-shard";
+        return Ok((Reply::error(text), true));
+    }
+    if !changes_all_shards(args) {
         return Ok((caller.call(args).await?, false));
     }
     if caller.in_transaction()

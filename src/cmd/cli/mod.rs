@@ -80,7 +80,7 @@ pub(super) struct Arguments {
     /// Run the command once in each shard
     #[arg(long, requires = "command")]
     all_shards: bool,
-    /// Change users, functions and settings only in the shard of the first address
+    /// Change users, functions, settings or all keys only in the shard of the first address
     #[arg(long, conflicts_with = "all_shards")]
     one_shard: bool,
     /// The command and its arguments

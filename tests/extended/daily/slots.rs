@@ -25,13 +25,17 @@ fn script(cluster: &Cluster, commands: &str) -> String {
 fn the_cli_says_when_a_result_covers_one_shard() {
     let shards = Cluster::builder(1).start_shards(2);
     let notice = "only the shard with slots 0-8191; --all-shards";
+    for command in ["FLUSHALL", "ONCE t FLUSHDB", "DELPREFIX k"] {
+        let remedy = "not sent: this command would change only one shard";
+        expect(&shards[0], &format!("raftline cli {command}"), 1, &[remedy]);
+    }
     for command in [
-        "FLUSHALL",
-        "ONCE t FLUSHDB",
+        "--one-shard FLUSHALL",
+        "--one-shard ONCE t FLUSHDB",
         "DBSIZE",
         "KEYS '*'",
         "SCAN 0",
-        "DELPREFIX k",
+        "--one-shard DELPREFIX k",
         "--one-shard FUNCTION FLUSH",
     ] {
         expect(
