@@ -29,8 +29,8 @@ use crate::cmd::remote::{BackupDenied, Download, Reply, request};
 use crate::cmd::{
     DatabaseArgument, Failure, NodeArguments, positive_duration, progress, runtime, survivor, tell, warn,
 };
-use crate::kv::DATABASES_DEFAULT;
 use crate::kv::rdb::Stamp;
+use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX};
 
 /// The number of databases that Redis has by default.
 const REDIS_DATABASES: u32 = 16;
@@ -147,9 +147,9 @@ impl Origin {
         }
         let mut origins = Vec::new();
         for mut cluster in Cluster::connect_within(&arguments.nodes, "export", arguments.timeout)? {
-            // A backup always needs a quorum, and its user may lack this command.
+            // A backup always needs a quorum. A user who lacks this command reads linearizably by default.
             let mode = cluster.try_call(&request!["READ", "quorum"])?;
-            if arguments.scan {
+            if arguments.scan && mode.code() != Some(b"NOPERM") {
                 mode.into_result()?;
             }
             is_empty(&mut cluster)?;
@@ -478,7 +478,8 @@ impl Source<'_> {
                 sink(record)
             })
         })?;
-        library::read_all(cluster)
+        // The user has asked only for what it may read.
+        library::read_all(cluster).map(Option::unwrap_or_default)
     }
 
     fn keep_if_whole(&self, mut libraries: Vec<Library>) -> Vec<Library> {
@@ -544,11 +545,15 @@ fn for_each_database(
     }
     // There can be thousands more. INFO shows one node's state, which the quorum reads above have brought up to date.
     if has_more {
-        let info = cluster.read(request!["INFO", "keyspace"])?.into_bytes();
-        for database in databases_with_keys(&info.context("cannot list the databases")?) {
-            if database >= default {
-                try_visit(cluster, database)?;
-            }
+        let info = cluster.read(request!["INFO", "keyspace"])?;
+        let further = match info.code() {
+            Some(b"NOPERM") => Vec::from_iter(default..DATABASES_MAX.into()),
+            _ => Vec::from_iter(databases_with_keys(
+                &info.into_bytes().context("cannot list the databases")?,
+            )),
+        };
+        for database in further.into_iter().filter(|database| *database >= default) {
+            has_more = has_more && try_visit(cluster, database)?;
         }
     }
     // A user without SELECT is denied every database, although it can read the first.

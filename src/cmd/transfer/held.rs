@@ -39,10 +39,14 @@ pub(super) fn original(time_ms: u64) -> u64 {
     released(time_ms.cast_signed(), 0).unwrap_or(time_ms)
 }
 
-/// Whether an import owns the cluster, as of the last quorum read.
+/// Whether an import owns the cluster, as of the last quorum read. `false` for a user who may not run `STATUS`.
 pub(super) fn is_importing(cluster: &mut dyn Server) -> Result<bool> {
     let problem = format!("PROBLEM: {}", Import::NOTICE);
-    let lines = cluster.read(request!["STATUS"])?.into_strings()?;
+    let status = cluster.read(request!["STATUS"])?;
+    if status.code() == Some(b"NOPERM") {
+        return Ok(false);
+    }
+    let lines = status.into_strings()?;
     Ok(lines.iter().any(|line| line.starts_with(problem.as_bytes())))
 }
 

@@ -495,9 +495,12 @@ fn copy_master(
         })?;
     }
     let libraries = library::read_all(redis)?;
+    if libraries.is_none() && arguments.has_libraries() {
+        tally.mark_incomplete();
+    }
     counter.finish_and_clear();
     redis.report_changes(&before)?;
-    master.check_role().map(|()| libraries)
+    master.check_role().map(|()| libraries.unwrap_or_default())
 }
 
 fn copy_file(

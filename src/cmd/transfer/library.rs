@@ -23,20 +23,31 @@ impl Library {
     }
 }
 
-pub(super) fn read_all(server: &mut dyn Server) -> Result<Vec<Library>> {
+/// Returns `None`, with a warning, if the server may have libraries whose code the user cannot read.
+pub(super) fn read_all(server: &mut dyn Server) -> Result<Option<Vec<Library>>> {
     let reply = server.read(request!["FUNCTION", "LIST", "WITHCODE"])?;
     match reply.code() {
         // Functions need Redis 7.
-        Some(b"ERR") => return Ok(Vec::new()),
+        Some(b"ERR") => Ok(Some(Vec::new())),
+        Some(b"NOPERM") if has_none(server)? => Ok(Some(Vec::new())),
         Some(b"NOPERM") => {
-            if !names(server).is_ok_and(|names| names.is_empty()) {
-                warn("the user may not run FUNCTION LIST WITHCODE, so function libraries are not copied");
-            }
-            return Ok(Vec::new());
+            warn("the user may not run FUNCTION LIST WITHCODE, so function libraries are not copied");
+            Ok(None)
         }
-        _ => {}
+        _ => parse_list(reply).map(Some),
     }
-    parse_list(reply)
+}
+
+/// Whether the user can see that there is no library.
+fn has_none(server: &mut dyn Server) -> Result<bool> {
+    if let Ok(names) = names(server) {
+        return Ok(names.is_empty());
+    }
+    let info = server.read(request!["INFO", "memory"])?.into_bytes();
+    Ok(info.is_ok_and(|info| {
+        info.split(|byte| *byte == b'\n')
+            .any(|line| line.trim_ascii() == b"number_of_libraries:0")
+    }))
 }
 
 /// The libraries of a target, as far as the user may read their code.

@@ -77,6 +77,7 @@ fn an_export_needs_the_right_to_back_up_or_the_flag_for_a_scan() {
         "ACL SETUSER saver on >secret ~* +raft|backup",
         "ACL SETUSER app on >secret ~app:* +@all",
         "ACL SETUSER reader on >secret ~* +@all -select",
+        "ACL SETUSER plain on >secret ~* +@read +select",
         "MSET app:1 a other b",
     ] {
         put_eventually(&mut admin, request);
@@ -88,6 +89,7 @@ fn an_export_needs_the_right_to_back_up_or_the_flag_for_a_scan() {
         ("--user app", 1, "--scan"),
         ("--user app --format rdb", 1, "--scan"),
         ("--user reader --scan", 1, "cannot select database 0"),
+        ("--user plain --scan", 0, "file: 2 keys"),
         ("--user app --scan --prefix app:", 0, "file: 1 key"),
     ] {
         let script = format!("rm -f file; RAFTLINE_PASSWORD=secret raftline export {options} file");

@@ -245,7 +245,7 @@ impl Follower {
                     reply.code() != Some(b"NOPERM"),
                     "the user may not run FUNCTION LIST"
                 );
-                library::read_all(&mut redis)
+                library::read_all(&mut redis).map(Option::unwrap_or_default)
             };
             let own =
                 read().with_context(|| format!("cannot copy the functions of {}", source.feed.name()))?;
