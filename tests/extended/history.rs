@@ -80,7 +80,10 @@ fn a_flushall_is_undone_after_a_snapshot_without_stopping_a_node() {
         let (code, said) = back_up_until(&cluster, leader, &revision);
         assert!(code == Some(0) && said.contains(": 3 keys as of"), "{said}");
         let (code, said) = tool(&["import", "--addr", &address, &backup_file(&cluster)]);
-        assert_eq!(code, Some(0), "{said}");
+        assert!(
+            code == Some(1) && said.contains("--overwrite): 'changed'"),
+            "{said}"
+        );
     };
     meanwhile(2, |n| writers.write(n), undo);
     for (key, value) in [("early", "1"), ("late", "2"), ("changed", "new")] {

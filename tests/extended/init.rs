@@ -440,7 +440,8 @@ fn logins_and_administrative_commands_are_logged_without_secrets() {
         let line = format!(r#"bulk deletion user="admin" command="{command}" keys=2 revision="#);
         it.wait_for("cat log", &line);
     }
-    let undone = it.sh(0, ". prod/admin.env; raftline undo last --yes");
+    let flush = "$(raftline undo | awk '/FLUSHALL/ { id = $1 } END { print id }')";
+    let undone = it.sh(0, &format!(". prod/admin.env; raftline undo {flush} --yes"));
     assert!(
         undone.contains("FLUSHALL by admin at") && undone.ends_with("restored 2 keys"),
         "{undone}"

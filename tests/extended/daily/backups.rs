@@ -182,13 +182,21 @@ fn a_fenced_shard_is_missing_until_its_parts_serve_and_its_backups_outlast_it() 
     }
     // The job may still have the address of the fenced shard.
     for shard in [0, 1, 0] {
-        let command = format!("{all} --addr {}", shards[shard].client_address(1));
+        let address = shards[shard].client_address(1);
+        // Until a node knows the parts, an attempt saves the fenced shard again.
+        let command = format!("raftline backup --dir attempts --addr {address}");
         wait_until("a backup of all slots", SOON, || {
             match run(&shards[0], 1, &command) {
                 (0, output) if output.contains("12001-16383.raftline: 1 key") => Ok(()),
                 other => Err(other),
             }
         });
+        expect(
+            &shards[0],
+            &format!("{all} --addr {address}"),
+            0,
+            &["12001-16383.raftline: 1 key"],
+        );
     }
     expect(&shards[0], &all, 0, &["1 backup of another cluster", &fenced]);
     let remaining = [

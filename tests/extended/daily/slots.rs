@@ -291,7 +291,7 @@ fn failover_stays_in_the_shard_of_the_first_address() {
     expect(&shards[0], &format!("{cli} SET b kept"), 0, &["OK"]);
     expect(
         &shards[0],
-        &format!("{cli} --timeout 1s FLUSHALL"),
+        &format!("{cli} --timeout 1s --one-shard FLUSHALL"),
         1,
         &["not executed"],
     );

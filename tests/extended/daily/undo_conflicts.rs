@@ -227,9 +227,9 @@ fn an_id_is_found_although_the_name_of_the_queue_has_that_number() {
 }
 
 #[test]
-fn records_need_an_answer_if_they_differ_and_any_counter_has_started_again() {
+fn records_need_an_answer_if_they_differ() {
     for (since, needs_answer) in [
-        ("HSET user:1 name bob", false),
+        ("HSET user:1 name bob", true),
         ("INCR next; HSET user:1 name ada mail a logins 2", false),
         ("INCR next; HSET user:1 name ada", true),
         ("HSET user:1 name bob; INCR next", true),

@@ -36,7 +36,10 @@ impl Deployment {
 
     /// Stops all nodes, and starts these from a backup of the cluster or shard of node 1.
     fn restore(&mut self, ids: &[u64], flags: &str) {
-        self.sh(0, ". prod/admin.env; raftline backup --addr $N1 saved");
+        self.sh(
+            0,
+            &format!(". prod/admin.env; raftline backup --addr $N1 {flags} saved"),
+        );
         self.kill_all();
         for id in ids {
             let restore = format!("rm -rf data-{id}; raftline restore saved --data-dir data-{id} {flags}");

@@ -290,37 +290,49 @@ fn check_config_prints_rules_that_keep_the_rights_of_each_changed_user() {
     }
 }
 
-#[test]
-fn the_tools_of_either_release_work_for_restricted_users() {
+fn assert_tools_work_for_restricted_users(program: &Path) {
     let users = ADMINISTRATOR.to_owned()
         + &table("backup", "['+raft|backup']")
         + &table("watcher", "['+admin']")
         + &table("app", "['+read', '+write']");
     let cluster = Cluster::builder(1).users(&users, "AUTH root").start();
     let address = cluster.client_address(1);
-    for (number, program) in [raftline()].into_iter().chain(old_release()).enumerate() {
-        let file = cluster.folder().join(format!("backup{number}"));
-        for (user, arguments) in [
-            ("app", &["cli", "SET", "k", "v"][..]),
-            ("app", &["cli", "GET", "k"]),
-            ("backup", &["backup", file.to_str().unwrap()]),
-            ("watcher", &["status"]),
-        ] {
-            let output = run(&program, address, user, arguments);
-            assert!(output.status.success(), "{program:?}: {arguments:?}: {output:?}");
+    let file = cluster.folder().join("backup");
+    for (user, arguments) in [
+        ("app", &["cli", "SET", "k", "v"][..]),
+        ("app", &["cli", "GET", "k"]),
+        ("backup", &["backup", file.to_str().unwrap()]),
+        ("watcher", &["status"]),
+    ] {
+        let output = run(program, address, user, arguments);
+        assert!(output.status.success(), "{program:?}: {arguments:?}: {output:?}");
+    }
+    let output = run(
+        program,
+        address,
+        "app",
+        &["cli", "INFO", "persistence", "replication", "raft"],
+    );
+    let page = String::from_utf8(output.stdout).unwrap();
+    let fields = Vec::from_iter(page.lines().filter_map(|line| Some(line.split_once(':')?.0)));
+    assert_eq!(fields, ["master_replid", "raft_cluster"]);
+    assert_eq!(
+        run(program, address, "app", &["cli", "INFO"]).status.code(),
+        Some(1)
+    );
+}
+
+#[test]
+fn the_tools_work_for_restricted_users() {
+    assert_tools_work_for_restricted_users(&raftline());
+}
+
+/// `.ci/run quick` builds no released binary, and skips this module by its name.
+mod with_binary {
+    #[test]
+    fn the_tools_of_the_last_release_work_for_restricted_users() {
+        if let Some(old) = super::old_release() {
+            super::assert_tools_work_for_restricted_users(&old);
         }
-        let output = run(
-            &program,
-            address,
-            "app",
-            &["cli", "INFO", "persistence", "replication", "raft"],
-        );
-        let page = String::from_utf8(output.stdout).unwrap();
-        let fields = Vec::from_iter(page.lines().filter_map(|line| Some(line.split_once(':')?.0)));
-        assert_eq!(fields, ["master_replid", "raft_cluster"]);
-        assert_eq!(
-            run(&program, address, "app", &["cli", "INFO"]).status.code(),
-            Some(1)
-        );
     }
 }

@@ -17,7 +17,7 @@ fn take_advice(cluster: &Cluster, source: &Server, arguments: &str) -> String {
         source.address()
     );
     let (code, report) = run(cluster, 1, &dry_run);
-    assert_eq!(code, 0, "{report}");
+    assert_eq!(code, i32::from(report.contains("with another value")), "{report}");
     for (_, command) in report.lines().filter_map(|line| line.split_once("run: ")) {
         expect(cluster, &format!("PASSWORD=secret; {command}"), 0, &["OK"]);
     }
