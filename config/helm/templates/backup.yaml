@@ -94,10 +94,12 @@ spec:
           {{- end }}
             - name: backup
               {{- include "raftline.container" $ | nindent 14 }}
-              {{- $slots := gt (int $.Values.shards) 1 | ternary (printf ", --slots=%s" .slots) "" }}
-              args: [backup, --dir, /backups, --keep, {{ quote $.Values.backup.keep }}{{ $slots }}]
+              args: [backup, --dir, /backups, --keep, {{ quote $.Values.backup.keep }}]
               env:
                 {{- include "raftline.env" $ | nindent 16 }}
+                # Each shard has a job of its own. Unlike --slots, this also works with the image of a rollback.
+                - name: RAFTLINE_BACKUP_SLOTS
+                  value: {{ quote .slots }}
                 - name: RAFTLINE_ADDR
                   value: {{ join "," .members }}
               volumeMounts:

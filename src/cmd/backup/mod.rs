@@ -66,7 +66,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "N", requires = "dir")]
     keep: Option<NonZeroUsize>,
     /// Back up only the shard with these slots
-    #[arg(long, value_name = "FIRST-LAST", value_parser = SlotRange::from_argument)]
+    #[arg(long, value_name = "FIRST-LAST", env = "RAFTLINE_BACKUP_SLOTS", value_parser = SlotRange::from_argument)]
     slots: Option<SlotRange>,
     /// The default with --dir; installed backup timers pass it
     #[arg(long, requires = "dir", conflicts_with = "slots", hide = true)]
