@@ -463,9 +463,11 @@ fn a_prefix_is_undone_on_the_working_shards_that_deleted_it() {
     expect(
         &shards[0],
         &format!("{delete}; raftline undo last --dry-run"),
-        0,
-        &["would restore 1 key"],
+        1,
+        &["last could mean several deletions"],
     );
+    let dry_run = "raftline undo last --dry-run --prefix user/";
+    expect(&shards[0], dry_run, 0, &["would restore 1 key"]);
     let (_, id) = run(
         &shards[0],
         1,
