@@ -4,6 +4,7 @@
 //! Without them, only the tests of [`stored`] data run.
 
 mod hidden_api;
+mod members;
 mod scenes;
 mod state;
 mod stored;
@@ -49,6 +50,11 @@ macro_rules! releases {
             #[test]
             fn stored_data_opens_whole() {
                 stored::check(&RELEASE);
+            }
+
+            #[test]
+            fn any_two_of_three_stored_members_serve_all_the_data() {
+                members::check(&RELEASE);
             }
 
             releases!(

@@ -22,6 +22,7 @@ pub struct Builder {
     pub(super) alone: bool,
     documented: bool,
     auto_join: bool,
+    fixed_host: Option<u8>,
     /// The `cluster.members` of nodes that are started later; empty for `cluster.join`.
     pub(super) later_members: String,
     users: String,
@@ -40,6 +41,7 @@ impl Builder {
             alone: false,
             documented: false,
             auto_join: false,
+            fixed_host: None,
             later_members: String::new(),
             users: String::new(),
             login: None,
@@ -73,6 +75,12 @@ impl Builder {
     pub fn auto_join(mut self) -> Builder {
         self.auto_join = true;
         self.set("cluster", "auto_join = true\nsecret_file = \"secret\"")
+    }
+
+    /// Gives the nodes the same addresses in every run. Each test needs a number of its own.
+    pub fn on_fixed_host(mut self, number: u8) -> Builder {
+        self.fixed_host = Some(number);
+        self
     }
 
     /// Puts a [`Proxy`] between the nodes.
@@ -115,10 +123,10 @@ impl Builder {
     pub fn start(self) -> Cluster {
         // Nodes are idle until their first election, so other tests run meanwhile.
         let (mut slot, mut cluster) = Slot::shared_after(|| {
-            let host = if self.documented {
-                Host::localhost()
-            } else {
-                Host::reserve()
+            let host = match self.fixed_host {
+                Some(number) => Host::fixed(number),
+                None if self.documented => Host::localhost(),
+                None => Host::reserve(),
             };
             let cluster = self.launch(host);
             cluster.leader();

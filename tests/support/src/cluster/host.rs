@@ -1,14 +1,20 @@
 //! Allocates loopback addresses.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use socket2::{Domain, Socket, Type};
 
+use crate::wait::{SOON, wait_for};
+
 const PORTS: u16 = 64;
 
 /// 64 unused ports on one loopback address.
-pub struct Host(Vec<SocketAddr>);
+pub struct Host {
+    addresses: Vec<SocketAddr>,
+    /// Keeps other processes from a [fixed](Host::fixed) host.
+    _lock: Option<TcpListener>,
+}
 
 impl Host {
     /// Derives the IP address from the process ID and the ports from a counter, so that neither other tests nor
@@ -25,6 +31,19 @@ impl Host {
             if let Some(host) = Host::probe(ip, first..first + PORTS) {
                 return host;
             }
+        }
+    }
+
+    /// The same addresses in every run, for a stored log that names its members. Waits while another run has them.
+    pub(super) fn fixed(number: u8) -> Host {
+        const LOCK_PORT: u16 = 9_999;
+        let ip = Ipv4Addr::new(127, 63, 0, number);
+        let lock = wait_for("a fixed host", 10 * SOON, || {
+            TcpListener::bind((ip, LOCK_PORT)).ok()
+        });
+        Host {
+            addresses: (1..=PORTS).map(|n| (ip, LOCK_PORT + n).into()).collect(),
+            _lock: Some(lock),
         }
     }
 
@@ -54,11 +73,14 @@ impl Host {
         };
         let sockets: Vec<Socket> = ports.map(bind).collect::<Option<_>>()?;
         let address = |socket: &Socket| socket.local_addr().unwrap().as_socket().unwrap();
-        Some(Host(sockets.iter().map(address).collect()))
+        Some(Host {
+            addresses: sockets.iter().map(address).collect(),
+            _lock: None,
+        })
     }
 
     /// Address number `n`, from 0.
     pub fn address(&self, n: u64) -> SocketAddr {
-        self.0[n as usize]
+        self.addresses[n as usize]
     }
 }
