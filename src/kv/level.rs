@@ -9,7 +9,7 @@ use std::fmt;
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// The formats and behaviour of release 0.1.0. Every cluster starts here.
+    /// The formats and behaviour of release 0.1.0. An empty state has this level, until the first entry raises it.
     pub const BASE: FeatureLevel = FeatureLevel(1);
 
     /// Release 0.1.1. Adds collections, scripts, notifications, the clock offset, lease extension, `DELPREFIX`, and
@@ -36,6 +36,9 @@ impl FeatureLevel {
 
     /// Release 0.1.8. The lower levels are frozen, so every new or changed effect of an entry requires this one.
     pub const V9: FeatureLevel = FeatureLevel(9);
+
+    /// The level of the previous release. Below it, a node replicates and applies entries, but serves no client.
+    pub const FLOOR: FeatureLevel = FeatureLevel::V8;
 
     /// The highest level that this release supports.
     pub const LATEST: FeatureLevel = FeatureLevel::V9;

@@ -77,6 +77,7 @@ pub(crate) use self::shards::ShardLink;
 pub(crate) use self::stored_secret::{RotationError, Secret, StoredSecret};
 use crate::base::words::nonzero;
 use crate::base::{counter::Counter, lock};
+use crate::kv::FeatureLevel;
 use crate::net::{LogLimit, Resolver, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, LeaseEnvelope, LeaseMessage, NodeId, Term};
 use crate::wire::checksum::Mismatch;
@@ -309,7 +310,7 @@ impl Transport {
         let kill = CancellationToken::new();
         let state = State {
             cluster_id: options.cluster_id,
-            required_level: 1,
+            required_level: FeatureLevel::FLOOR.0,
             ..State::default()
         };
         let shared = Arc::new(Shared {

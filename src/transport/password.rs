@@ -5,10 +5,10 @@
 //! The exchange has the frames and MACs of `join`. The dialing side proves first, so connecting yields nothing to test
 //! guesses against. Later frames have no MAC: only TLS protects against a host that can intercept traffic.
 //!
-//! The proof of the stored secret is the content that the proof of the password signs. Release 0.1.5 ignores it.
+//! The proof of the stored secret is the content that the proof of the password signs.
 //!
-//! Releases before feature level 9 prove only the passwords of `redis-server`, and those before level 6 nothing. A
-//! cluster that may still have such members exempts them, until it reaches that level and so rejects them anyway.
+//! Release 0.1.7 proves only the passwords of `redis-server`. A cluster with another secret that may still have such
+//! members exempts them, until it reaches feature level 9 and so rejects them anyway.
 
 use std::sync::Arc;
 

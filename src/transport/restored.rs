@@ -83,7 +83,8 @@ impl Restored {
             return Some(Conflict::Origin);
         }
         // Entries of earlier terms are left by a leader that failed before it committed an id. They cannot win an
-        // election, and are overwritten. In the founding term itself, only the leader's no-op precedes the id.
+        // election, and are overwritten. In the founding term itself, a few entries without data precede the id. A peer
+        // that has the id has skipped past them, so its snapshot replaces whatever this log has in their place.
         let founded_in = Term(u64::from(prefix as u32));
         let is_behind = last_term < founded_in || (last_term == founded_in && self.proposed.is_none());
         (!is_behind).then_some(Conflict::History)

@@ -129,3 +129,29 @@ fn a_returning_node_does_not_disrupt_the_cluster() {
     assert_eq!(cluster.whole().term, term);
     writers.assert_all_there(&cluster, away);
 }
+
+#[test]
+fn a_new_cluster_serves_every_command_while_a_member_has_never_started() {
+    let mut cluster = Cluster::start(3);
+    for id in cluster.ids() {
+        cluster.kill_9(id);
+        cluster.wipe(id);
+    }
+    cluster.restart(1);
+    cluster.restart(2);
+    let mut client = cluster.client(cluster.follower());
+    for (request, reply) in [
+        ("LPUSH jobs a", Reply::Integer(1)),
+        (
+            "EVAL \"return redis.call('DEL', KEYS[1])\" 1 jobs",
+            Reply::Integer(1),
+        ),
+        ("PUBLISH news text", Reply::Integer(0)),
+        ("SELECT 1", Reply::ok()),
+        ("SET key value", Reply::ok()),
+    ] {
+        assert_eq!(client.call(request).unwrap(), reply, "{request}");
+    }
+    cluster.restart(3);
+    cluster.whole();
+}

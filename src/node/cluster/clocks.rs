@@ -202,7 +202,7 @@ fn wall_clocks(cx: &Context) -> BTreeMap<NodeId, u64> {
 fn estimate_time(cx: &mut Context, agreed: Option<Agreed>) {
     let now = cx.now.ticks;
     // A new cluster needs some time to begin with, and has nothing that could expire.
-    let is_new = cx.store.time_ms() == 0 && cx.raft.log().last().index.0 <= 1;
+    let is_new = cx.store.time_ms() == 0 && (cx.raft.log().last().index.0 <= 1 || cx.is_new_cluster());
     let unix_ms = agreed
         .map(|agreed| agreed.earliest_ms)
         .or(is_new.then_some(cx.now.wall_ms));

@@ -107,7 +107,7 @@ impl HealthMonitor {
 
     /// Has the transport reject peers that could not read the log.
     pub fn enforce_level(&mut self, cx: &Context, host: &mut impl Host) {
-        let level = cx.log_level();
+        let level = cx.log_level().max(FeatureLevel::FLOOR);
         if std::mem::replace(&mut self.enforced_level, level) != level {
             host.require_level(level.0);
         }

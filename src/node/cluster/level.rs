@@ -1,7 +1,11 @@
 //! The cluster's feature level: when the leader raises it, and which members hold it back.
 //!
-//! The level is part of the replicated state and never decreases. The leader raises it when every member, learners
-//! included, currently reports that it allows a higher one.
+//! The level is part of the replicated state and never decreases. A leader whose log ends below [`FeatureLevel::FLOOR`]
+//! raises it right after its no-op, and waits for no report: the handshake admits only peers that read that level, and
+//! Raft needs only a majority. The uncommitted entries of earlier leaders precede the raise, so they keep their old
+//! effects. A new or restored cluster rises to the leader's own level at once.
+//!
+//! Above the floor, the leader raises the level when every member, learners included, reports that it allows it.
 
 use crate::kv::{Code, Control, Error, FeatureLevel, Reply};
 use crate::node::api::Versions;
@@ -46,7 +50,7 @@ pub fn allowed_level(cx: &Context) -> FeatureLevel {
         .settings
         .max_feature_level
         .map_or(FeatureLevel::LATEST, FeatureLevel);
-    pin.clamp(FeatureLevel::BASE, FeatureLevel::LATEST)
+    pin.clamp(FeatureLevel::FLOOR, FeatureLevel::LATEST)
 }
 
 fn level_allowed_by(cx: &Context, id: NodeId) -> Option<FeatureLevel> {
@@ -58,28 +62,46 @@ fn level_allowed_by(cx: &Context, id: NodeId) -> Option<FeatureLevel> {
         .map(|report| FeatureLevel(report.allowed_level))
 }
 
-/// Returns whether it has proposed a higher level.
-pub fn raise_level(cx: &mut Context) -> bool {
+/// Call it on a new leader before it proposes anything else, and then regularly.
+pub fn raise_level(cx: &mut Context) {
     if !cx.raft.is_leader() || cx.log_level() >= allowed_level(cx) {
-        return false;
+        return;
     }
-    let level = (cx.raft.membership().others(cx.raft.id()))
-        .map(|id| level_allowed_by(cx, id).unwrap_or(FeatureLevel::BASE))
-        .fold(allowed_level(cx), Ord::min);
+    let level = if cx.log_level() >= FeatureLevel::FLOOR {
+        common_level(cx, FeatureLevel::FLOOR)
+    } else if cx.is_new_cluster() {
+        common_level(cx, FeatureLevel::LATEST)
+    } else {
+        FeatureLevel::FLOOR
+    };
+    if level > cx.log_level() && OpenLog::interrupting(cx).propose_control(&Control::RaiseLevel(level)).is_ok() {
+        tracing::info!(%level, "raising the feature level");
+    }
+}
+
+/// The highest level that all members allow, and at least the floor. `unknown` stands for what a member has not told.
+fn common_level(cx: &Context, unknown: FeatureLevel) -> FeatureLevel {
+    let members = cx.raft.membership().others(cx.raft.id());
+    let allowed = members.map(|id| level_allowed_by(cx, id).unwrap_or(unknown));
     // A member that is being removed still receives committed entries.
     let followers = cx.raft.status().followers;
-    let is_readable = followers
-        .iter()
-        .all(|follower| peer_level(cx, follower.id) >= level);
-    let is_raised = level > cx.log_level()
-        && is_readable
-        && OpenLog::interrupting(cx)
-            .propose_control(&Control::RaiseLevel(level))
-            .is_ok();
-    if is_raised {
-        tracing::info!(%level, "every member supports a higher feature level; raising it");
-    }
-    is_raised
+    let releases = followers.iter().map(|follower| cx.peers.release(follower.id));
+    let readable = releases.map(|release| release.map_or(unknown, |release| FeatureLevel(release.max_level)));
+    let level = allowed.chain(readable).fold(allowed_level(cx), Ord::min);
+    level.max(FeatureLevel::FLOOR)
+}
+
+/// Why a node that has a leader serves no client.
+pub fn floor_problem(cx: &Context) -> Option<String> {
+    let (level, floor) = (cx.store.level(), FeatureLevel::FLOOR);
+    let remedy = match cx.raft.is_leader() || !cx.has_applied_in_term() {
+        true => "it has yet to apply the entry that raises the level".into(),
+        false => format!(
+            "if that lasts, remove cluster.max_feature_level from the other nodes, or run RAFT TRANSFER {}",
+            cx.raft.id()
+        ),
+    };
+    (level < floor).then(|| format!("this node is at feature level {level}, and serves clients from level {floor}: {remedy}"))
 }
 
 /// Whether the cluster is known to be below `level`, whatever this node has applied so far.

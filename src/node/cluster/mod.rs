@@ -39,7 +39,7 @@ pub use host_check::HostCheck;
 pub use lag::Lag;
 #[cfg(test)]
 pub use level::level_error;
-pub use level::{allowed_level, is_held_below, lacks_level, level_problem, raise_level, versions};
+pub use level::{allowed_level, floor_problem, is_held_below, lacks_level, level_problem, raise_level, versions};
 pub use outage::{Outages, delayed_write};
 pub(crate) use priority::Priorities;
 pub use protection::protection;

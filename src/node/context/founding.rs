@@ -32,6 +32,11 @@ impl Founding {
         matches!(self, Founding::Done)
     }
 
+    /// Whether no leader has proposed an id yet, as far as this log shows.
+    pub(super) fn is_unnamed(&self, raft: &Raft) -> bool {
+        !self.is_done() && first_proposed_id(raft).is_none()
+    }
+
     /// A restored node must keep its first snapshot until it has an id: its origin is computed from it at each start.
     /// Any other snapshot without an id would be taken for a restored backup.
     pub fn allows_snapshot_of(&self, store: &Store) -> bool {

@@ -237,12 +237,23 @@ impl Context {
         self.raft.leader().map(|leader| (self.raft.term(), leader))
     }
 
-    /// Whether a leader parks a request: while it transfers leadership, and until the cluster has an id. Pacing holds
-    /// only writes, because under load one pause follows another, and an acceptance would become overdue. The wait for
-    /// clocks does too, because only a write starts a TTL.
+    /// Whether the cluster is new or restored, and has stored nothing for a client since.
+    pub fn is_new_cluster(&self) -> bool {
+        self.founding.is_unnamed(&self.raft)
+    }
+
+    /// Whether this node must hold its clients' writes, linearizable reads and waits, because it has not applied the
+    /// entry that raises the level to the floor. That includes the first moments of every node without a snapshot.
+    #[inline]
+    pub fn is_below_floor(&self) -> bool {
+        self.store.level() < FeatureLevel::FLOOR
+    }
+
+    /// Whether a leader parks a peer's request.
     pub fn holds_request(&self, is_write: bool) -> bool {
         self.raft.is_transferring()
             || !self.founding.is_done()
+            || self.is_below_floor()
             || is_write && (self.pauses_writes() || self.awaits_clocks())
     }
 
@@ -256,6 +267,7 @@ impl Context {
     pub fn accepts_streams(&self) -> bool {
         !self.raft.is_transferring()
             && self.founding.is_done()
+            && !self.is_below_floor()
             && !self.awaits_clocks()
             && self.awaited_slots().is_none_or(|slots| slots == SlotRange::ALL)
     }

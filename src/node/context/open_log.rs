@@ -34,9 +34,15 @@ impl<'a> OpenLog<'a> {
     }
 
     pub fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
-        let time_ms = self.time_ms();
+        let time_ms = match control {
+            // A new leader has yet to compare the clocks. Two restores of one backup also write the same entry.
+            Control::RaiseLevel(_) => self.store.time_ms(),
+            _ => self.time_ms(),
+        };
         let entry = self.entries.encode_control(time_ms, control);
         let id = match control {
+            // No later entry may overtake it, even if the log is full.
+            Control::RaiseLevel(_) => self.raft.propose_beyond_limits(entry)?,
             // If a write came first, a restart could take the lag of cluster time from its TTL.
             Control::SetClockOffset(offset_ms) if *offset_ms > self.clock_offset_ms() => {
                 self.raft.propose_beyond_limits(entry)?

@@ -50,7 +50,8 @@ impl<C> Replica<C> {
         for (offer, note) in self.blocked.take_linked_acceptances() {
             self.registrar.accept_for_link(&self.cx, offer, note);
         }
-        if let Some((changes, local)) = self.blocked.take_changes(self.cx.now.ticks) {
+        if !self.cx.is_below_floor()
+&& let Some((changes, local)) = self.blocked.take_changes(self.cx.now.ticks) {
             match self.capacity_error() {
                 Some(error) => local.reply(error),
                 None => self.submit_to_leader(&PeerRequest::Waiters(changes), local, host),

@@ -232,6 +232,7 @@ impl<C> Replica<C> {
     fn review(&mut self) {
         let keep = |id| self.cx.raft.membership().contains(id) || self.roster.is_connected(id);
         self.cx.peers.prune(self.cx.now.ticks, keep);
+        raise_level(&mut self.cx);
         self.health.review_peers(&mut self.cx);
         self.failovers.review(&self.cx, self.reads.feeds().broker());
         self.review_topics();
@@ -245,10 +246,6 @@ impl<C> Replica<C> {
         self.cx.review_quorum_memory();
         self.review_buffers();
         self.compaction.shortcut_backlogs(&self.cx);
-        if raise_level(&mut self.cx) {
-            // The new level may allow a correction, which must precede the next write.
-            self.clocks.review(&mut self.cx);
-        }
         assign_slots(&mut self.cx);
         configure_settings(&mut self.cx);
         review_read_leases(&mut self.cx);

@@ -1,7 +1,6 @@
 //! Tells the links whether this node serves them.
 
 use super::Replica;
-use crate::kv::FeatureLevel;
 use crate::node::links::{Leadership, Links};
 use crate::node::requests::unavailable;
 use crate::wire::link::Standing;
@@ -26,11 +25,10 @@ impl<C> Replica<C> {
             Standing::InShard
         } else if !cx.raft.is_leader()
             || !cx.has_applied_in_term()
+            || cx.is_below_floor()
             || unavailable(cx, self.is_diverged()).is_some()
         {
             Standing::Follows
-        } else if cx.store.level() < FeatureLevel::V8 {
-            Standing::LeadsAtLowLevel
         } else {
             Standing::Leads
         };

@@ -3,7 +3,7 @@
 //! The reasons against it lead the problems of the status, from which every display and check takes them.
 
 use super::Replica;
-use crate::node::cluster::unassigned_problem;
+use crate::node::cluster::{floor_problem, unassigned_problem};
 use crate::node::membership::removal_notice;
 use crate::raft::{NodeId, Status, Ticks};
 
@@ -102,8 +102,8 @@ impl<C> Replica<C> {
                 "the new cluster accepts no writes yet: after a restore, it first writes a snapshot".into(),
             );
         }
-        self.lag
-            .problem(&self.cx, self.reads.freshness(), self.first_write_sent_at())
+        let sent_at = self.first_write_sent_at();
+        floor_problem(&self.cx).or_else(|| self.lag.problem(&self.cx, self.reads.freshness(), sent_at))
     }
 
     /// When this node sent the leader its oldest pending write, in a stream or without one.

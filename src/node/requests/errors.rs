@@ -33,6 +33,9 @@ pub fn covered_by_snapshot() -> Reply {
 
 pub fn never_sent(cx: &Context) -> Reply {
     let text = match cx.raft.leader() {
+        Some(_) if cx.is_below_floor() => {
+            "this node serves no client at the cluster's feature level; see STATUS; nothing was written"
+        }
         Some(_) if cx.waits_for_disk() => "slow disks have stalled the log; nothing was written",
         Some(_) => "the leader could not be reached in time; nothing was written",
         None => "no leader is known; nothing was written",

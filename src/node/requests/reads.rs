@@ -160,6 +160,10 @@ impl Reads {
     /// connection has set.
     fn hides_settings(&self, cx: &Context, read: &Read, is_confirmed: bool) -> bool {
         let applied = cx.store.applied();
+        // Only the gate holds such a read. A client needs the settings to log in, and to ask for the status.
+        if is_confirmed && cx.is_below_floor() && cx.has_applied_in_term() {
+            return false;
+        }
         applied == self.first_applied || is_confirmed && (read.follows_writes || applied < self.first_logged)
     }
 
@@ -220,7 +224,8 @@ impl Reads {
         self.inline.begin_iteration(cx.own_allocation_bytes());
         self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
         let deadline = self.queue.oldest_deadline();
-        let mut reads = self.queue.take_ready(Index(cx.store.applied()), writes);
+        let served_upto = if cx.is_below_floor() { 0 } else { cx.store.applied() };
+        let mut reads = self.queue.take_ready(Index(served_upto), writes);
         if let Some(deadline) = deadline.filter(|_| self.held.may_hold(cx)) {
             let admit = |read| self.held.admit(cx, read, deadline);
             reads = reads.into_iter().filter_map(admit).collect();
@@ -475,6 +480,8 @@ impl Reads {
                     &format!("{}; use another node; nothing was read", Error::REMOVED)
                 } else if cx.raft.leader().is_none() {
                     "no leader is known; nothing was read"
+                } else if is_confirmed && cx.is_below_floor() {
+                    "this node serves no client at the cluster's feature level; see STATUS; nothing was read"
                 } else if is_confirmed {
                     "this node is behind, and did not apply the earlier writes in time; see STATUS; nothing was read"
                 } else {

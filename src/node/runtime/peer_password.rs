@@ -15,14 +15,6 @@ use crate::transport::{PeerPassword, Secret, StoredSecret};
 /// In the data directory. It holds [`Secret::encode`], and only its owner can read it.
 pub(super) const SECRET_NAME: &str = "peer-secret";
 
-/// Every release that supports this level proves the secret of a node with these settings.
-fn proof_level(settings: &Settings) -> FeatureLevel {
-    match settings.has_redis_password {
-        true => FeatureLevel::V6,
-        false => FeatureLevel::V9,
-    }
-}
-
 /// The level to which the log has raised the cluster. A leader proposes a level only after every member was upgraded,
 /// so the entry need not be committed.
 pub(super) fn logged_level(loaded: &Loaded) -> FeatureLevel {
@@ -37,8 +29,7 @@ pub(super) fn logged_level(loaded: &Loaded) -> FeatureLevel {
     levels.fold(loaded.store.level(), FeatureLevel::max)
 }
 
-/// A new or single node has no older peers, unless the operator has pinned the level for them. A cluster at the lowest
-/// level counts as new: it stays there until all of its founders have connected.
+/// A new or single node has no older peers, unless the operator has pinned the level for them.
 pub(super) fn choose(
     settings: &Settings,
     logged_level: FeatureLevel,
@@ -48,13 +39,14 @@ pub(super) fn choose(
 ) -> PeerPassword {
     let secret = settings.peer_secret.clone();
     let has_peers = identity.cluster_id.is_some() && members.others(identity.node_id).next().is_some();
-    let level = proof_level(settings);
+    let level = FeatureLevel::V9;
     let is_pinned = settings.max_feature_level.is_some_and(|pin| pin < level.0);
     let required_from_level = if settings.admits_unproven_peers {
         u32::MAX
     } else if secret.is_some()
+        && !settings.has_redis_password
         && logged_level < level
-        && (has_peers && logged_level > FeatureLevel::BASE || is_pinned)
+        && (has_peers || is_pinned)
     {
         tracing::warn!(
             "the peer port admits earlier releases without the secret, until the cluster reaches feature level {level}"
@@ -97,5 +89,5 @@ fn save_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// stopped member needs to return.
 pub(super) fn may_create_secret(cx: &Context) -> bool {
     let has_peers = || cx.raft.membership().others(cx.raft.id()).next().is_some();
-    cx.raft.is_leader() && cx.store.level() >= FeatureLevel::V7 && has_peers()
+    cx.raft.is_leader() && !cx.is_below_floor() && has_peers()
 }

@@ -252,7 +252,7 @@ impl OwnWrites {
             return false;
         };
         let is_backing_off = self.backoff.is_some_and(|(tried, _)| tried == target);
-        if is_backing_off || cx.raft.is_leader() && !cx.accepts_streams() {
+        if is_backing_off || cx.is_below_floor() || cx.raft.is_leader() && !cx.accepts_streams() {
             return false;
         }
         let stream = self.stream.get_or_insert_with(|| {
@@ -497,7 +497,7 @@ impl OwnWrites {
         let applied = Index(cx.store.applied());
         let is_current =
             cx.raft.log().term_at(applied) == Some(cx.raft.term()) && applied >= cx.raft.commit_index();
-        is_returned && is_current || is_held_below(cx, FeatureLevel::V2)
+        is_returned && is_current
     }
 
     pub fn stop(&mut self, cx: &Context, host: &mut impl Host) {
