@@ -14,7 +14,7 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use super::parts::{Reassembly, ReassemblyTooLong};
 use crate::wire::checksum::{self, Mismatch};
-use crate::wire::packet::{Framing, Packet, VERSION_3};
+use crate::wire::packet::{Framing, Packet};
 use crate::wire::peer::{BadFrame, Frame, FrameTooLarge, HANDSHAKE_MAX_BYTES, LENGTH_BYTES};
 use crate::wire::split::Split;
 
@@ -69,16 +69,16 @@ impl Outgoing {
 pub(super) struct FrameEncoder(Framing);
 
 impl FrameEncoder {
-    /// An encoder for the handshake. It always adds a checksum, which older releases ignore.
+    /// An encoder for the handshake.
     pub(super) fn for_handshake() -> FrameEncoder {
-        FrameEncoder::new(VERSION_3, HANDSHAKE_MAX_BYTES)
+        FrameEncoder::new(HANDSHAKE_MAX_BYTES)
     }
 
-    /// An encoder for the negotiated version and the peer's frame limit.
-    pub(super) fn new(version: u32, max_bytes: usize) -> FrameEncoder {
+    /// An encoder for the peer's frame limit.
+    pub(super) fn new(max_bytes: usize) -> FrameEncoder {
         FrameEncoder(Framing {
             max_bytes,
-            has_checksum: version >= VERSION_3,
+            has_checksum: true,
         })
     }
 
@@ -114,16 +114,23 @@ pub(super) struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// A decoder for the handshake, when the peer's version is not yet known.
+    /// A decoder for the handshake. It also reads that of release 0.1.0, so that this node can tell it to upgrade.
     pub(super) fn for_handshake() -> FrameDecoder {
-        FrameDecoder::new(VERSION_3 - 1, HANDSHAKE_MAX_BYTES)
+        FrameDecoder::with_optional_checksums(HANDSHAKE_MAX_BYTES)
     }
 
-    /// A decoder for the negotiated version and this node's frame limit.
-    pub(super) fn new(version: u32, max_bytes: usize) -> FrameDecoder {
+    pub(super) fn with_optional_checksums(max_bytes: usize) -> FrameDecoder {
+        FrameDecoder {
+            requires_checksum: false,
+            ..FrameDecoder::new(max_bytes)
+        }
+    }
+
+    /// A decoder for this node's frame limit.
+    pub(super) fn new(max_bytes: usize) -> FrameDecoder {
         FrameDecoder {
             max_bytes,
-            requires_checksum: version >= VERSION_3,
+            requires_checksum: true,
             parts: Reassembly::default(),
             permits: None,
             permit: None,
@@ -239,9 +246,9 @@ mod tests {
         .into()
     }
 
-    fn encoded(version: u32, packet: &Packet) -> BytesMut {
+    fn encoded(packet: &Packet) -> BytesMut {
         let mut out = BytesMut::new();
-        FrameEncoder::new(version, usize::MAX)
+        FrameEncoder::new(usize::MAX)
             .encode(&Outgoing::new(7, packet.clone()), &mut out)
             .unwrap();
         out
@@ -258,29 +265,29 @@ mod tests {
     #[test]
     fn frames_are_decoded_however_the_stream_is_split() {
         let packets = [forward(3), Frame::Ping.into(), forward(200)];
-        for version in [2, 3] {
-            let stream = packets.each_ref().map(|packet| encoded(version, packet)).concat();
-            for size in 1..stream.len() {
-                let mut decoder = FrameDecoder::new(version, 4096);
-                let (mut buffer, mut decoded) = (BytesMut::new(), Vec::new());
-                for chunk in stream.chunks(size) {
-                    buffer.extend_from_slice(chunk);
-                    while let Some((7, packet)) = decoder.decode(&mut buffer).unwrap() {
-                        decoded.push(packet);
-                    }
+        let stream = packets.each_ref().map(encoded).concat();
+        for size in 1..stream.len() {
+            let mut decoder = FrameDecoder::new(4096);
+            let (mut buffer, mut decoded) = (BytesMut::new(), Vec::new());
+            for chunk in stream.chunks(size) {
+                buffer.extend_from_slice(chunk);
+                while let Some((7, packet)) = decoder.decode(&mut buffer).unwrap() {
+                    decoded.push(packet);
                 }
-                assert_eq!(decoded, packets, "version {version}, chunks of {size}");
             }
+            assert_eq!(decoded, packets, "chunks of {size}");
         }
     }
 
     #[test]
     fn an_announced_length_is_checked_and_allocates_nothing() {
         let mut buffer = BytesMut::from(&b"\xff\xff\xff\xff...."[..]);
-        let limited = FrameDecoder::new(2, 100).decode(&mut buffer);
+        let limited = FrameDecoder::with_optional_checksums(100).decode(&mut buffer);
         assert!(matches!(limited, Err(CodecError::TooLong { .. })));
         assert_eq!(
-            FrameDecoder::new(2, usize::MAX).decode_eof(&mut buffer).unwrap(),
+            FrameDecoder::with_optional_checksums(usize::MAX)
+                .decode_eof(&mut buffer)
+                .unwrap(),
             None
         );
         assert!(buffer.capacity() < 2 * READ_BYTES);
@@ -293,8 +300,8 @@ mod tests {
             Frame::Ping.into(),
             Packet::Report(Report::default()),
         ] {
-            for mut bytes in with_each_bit_flipped(encoded(3, &packet)) {
-                let result = FrameDecoder::new(3, 1 << 26).decode(&mut bytes);
+            for mut bytes in with_each_bit_flipped(encoded(&packet)) {
+                let result = FrameDecoder::new(1 << 26).decode(&mut bytes);
                 assert!(matches!(result, Err(CodecError::Corrupt(_))), "{result:?}");
             }
         }
@@ -321,7 +328,7 @@ mod tests {
                 origin: Some(7),
             },
         );
-        for mut bytes in with_each_bit_flipped(encoded(3, &hello)) {
+        for mut bytes in with_each_bit_flipped(encoded(&hello)) {
             let result = FrameDecoder::for_handshake().decode(&mut bytes);
             assert!(result.is_err(), "{result:?}");
         }
@@ -331,18 +338,18 @@ mod tests {
     fn a_short_command_cannot_keep_a_long_frame_alive() {
         // In protobuf, the last occurrence of a field wins.
         let fields = [100_000, 1]
-            .map(|len| encoded(2, &forward(len)).split_off(LENGTH_BYTES))
+            .map(|len| encoded(&forward(len)).split_off(LENGTH_BYTES + checksum::HEADER_BYTES))
             .concat();
         let frame = [&(fields.len() as u32).to_be_bytes()[..], &fields].concat();
-        let result = FrameDecoder::new(2, 1 << 20).decode(&mut frame[..].into());
+        let result = FrameDecoder::with_optional_checksums(1 << 20).decode(&mut frame[..].into());
         assert!(matches!(result, Err(CodecError::Padded(_))), "{result:?}");
     }
 
     #[test]
     fn long_frames_of_non_members_share_the_permits() {
-        let (permits, frame) = (Arc::new(Semaphore::new(1)), encoded(3, &forward(600_000)));
+        let (permits, frame) = (Arc::new(Semaphore::new(1)), encoded(&forward(600_000)));
         let receive = |len: usize| {
-            let mut decoder = FrameDecoder::new(3, 1 << 20);
+            let mut decoder = FrameDecoder::new(1 << 20);
             decoder.limit_long_frames(Arc::clone(&permits));
             decoder.decode(&mut frame[..len].into()).map(|_| decoder)
         };
@@ -359,12 +366,11 @@ mod tests {
     #[test]
     fn a_missing_part_is_detected() {
         let packet = forward(600_000);
-        let mut pieces = Fragments::new(encoded(3, &packet).freeze(), 3);
+        let mut pieces = Fragments::new(encoded(&packet).freeze());
         let mut out = BytesMut::new();
         let mut parts: Vec<_> =
             std::iter::from_fn(|| pieces.put_next(&mut out).then(|| out.split())).collect();
-        let decode =
-            |parts: &[BytesMut]| FrameDecoder::new(3, 1 << 20).decode(&mut parts.concat()[..].into());
+        let decode = |parts: &[BytesMut]| FrameDecoder::new(1 << 20).decode(&mut parts.concat()[..].into());
         assert_eq!(decode(&parts).unwrap(), Some((7, packet)));
         parts.remove(1);
         assert!(matches!(decode(&parts), Err(CodecError::Corrupt(_))));

@@ -40,7 +40,7 @@ use crate::base::words::nonzero;
 use crate::net::{Stream, is_closed_by_peer};
 use crate::raft::{Envelope, LeaseEnvelope, Message, Term};
 use crate::wire::checksum::Mismatch;
-use crate::wire::packet::{Packet, VERSION_3};
+use crate::wire::packet::Packet;
 use crate::wire::peer::{ClusterId, Frame};
 use crate::wire::split::Split;
 
@@ -131,7 +131,7 @@ impl Link {
     pub(super) fn send(&self, request_id: u64, frame: impl Into<Packet>, counters: &Counters) -> bool {
         let mut outbox = self.outbox();
         let outgoing = Outgoing::new(request_id, frame);
-        let may_bypass = !is_long(&outgoing.packet, self.peer.version) && !self.close.is_cancelled();
+        let may_bypass = !is_long(&outgoing.packet) && !self.close.is_cancelled();
         let buffer = outbox.shortcut().filter(|_| may_bypass);
         // An oversized frame goes through the queue, where the error is logged.
         if buffer.is_none_or(|buffer| self.encoder().encode(&outgoing, buffer).is_err()) {
@@ -171,13 +171,13 @@ impl Link {
 
     /// Tells the peer our cluster's id unless the handshake did. If the queue is full, a new handshake has to.
     pub(super) fn announce(&self, id: ClusterId) {
-        if !self.peer.has_our_id && self.peer.version >= VERSION_3 && !self.push(0, Packet::Founded(id)) {
+        if !self.peer.has_our_id && !self.push(0, Packet::Founded(id)) {
             self.close.cancel();
         }
     }
 
     fn encoder(&self) -> FrameEncoder {
-        FrameEncoder::new(self.peer.version, self.peer.frame_max_bytes as usize)
+        FrameEncoder::new(self.peer.frame_max_bytes as usize)
     }
 
     fn outbox(&self) -> MutexGuard<'_, Outbox> {
@@ -329,8 +329,7 @@ impl Connection {
                 self.wait_for_work(stream).await;
                 continue;
             }
-            let version = self.link.peer.version;
-            let long = batch.pop_if(|last| is_long(&last.packet, version));
+            let long = batch.pop_if(|last| is_long(&last.packet));
             self.encode(&mut batch, &mut buffer);
             self.write_whole(stream, &buffer).await?;
             buffer.clear();
@@ -362,15 +361,15 @@ impl Connection {
         stream: &mut (impl AsyncWrite + Unpin),
         long: Outgoing,
     ) -> io::Result<()> {
-        let (mut batch, mut buffer, version) = (Vec::new(), BytesMut::new(), self.link.peer.version);
+        let (mut batch, mut buffer) = (Vec::new(), BytesMut::new());
         let (split, long) = self.split(stream, long).await?;
         let mut fragments = if let Some(split) = split {
             self.shared.counters.frames_out.add(1);
-            Fragments::of_split(split, version)
+            Fragments::of_split(split)
         } else {
             batch.push(long);
             self.encode(&mut batch, &mut buffer);
-            Fragments::new(std::mem::take(&mut buffer).freeze(), version)
+            Fragments::new(std::mem::take(&mut buffer).freeze())
         };
         while fragments.put_next(&mut buffer) {
             self.write_whole(stream, &buffer).await?;
@@ -451,10 +450,7 @@ impl Connection {
     async fn read(&self, stream: impl AsyncRead + Unpin) -> End {
         // Any bytes count as a sign of life, because a long frame may take longer than the ping timeout.
         let stream = InspectReader::new(Yielding::new(stream), |bytes| self.on_bytes(bytes.len()));
-        let mut decoder = FrameDecoder::new(
-            self.link.peer.version,
-            self.shared.options.frame_max_bytes as usize,
-        );
+        let mut decoder = FrameDecoder::new(self.shared.options.frame_max_bytes as usize);
         if !self
             .shared
             .state()

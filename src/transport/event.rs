@@ -87,8 +87,8 @@ pub enum Notice {
     Release {
         /// The node at the other end.
         peer: NodeId,
-        /// `None` for release 0.1.0, which does not send it.
-        release: Option<Release>,
+        /// What it has named in the handshake.
+        release: Release,
     },
     /// A peer reported its health.
     Report {

@@ -5,7 +5,7 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use crate::base::fuzzing::pieces;
 use crate::wire::checksum;
-use crate::wire::packet::{Packet, VERSION_3};
+use crate::wire::packet::Packet;
 use crate::wire::peer::LENGTH_BYTES;
 
 use super::codec::{FrameDecoder, FrameEncoder, Outgoing};
@@ -30,7 +30,7 @@ pub fn frames(data: &[u8]) {
 
 /// The frames before the first invalid one. Checksums are optional, so that random input gets past them.
 fn stream<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<(u64, Packet)> {
-    let mut decoder = FrameDecoder::new(VERSION_3 - 1, FRAME_MAX_BYTES);
+    let mut decoder = FrameDecoder::with_optional_checksums(FRAME_MAX_BYTES);
     let (mut buffer, mut all) = (BytesMut::new(), Vec::new());
     for piece in pieces {
         buffer.extend_from_slice(piece);
@@ -48,7 +48,7 @@ fn stream<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<(u64, Packet)> {
 /// A decoded frame is unchanged after encoding and decoding it again.
 fn round_trip((request_id, packet): (u64, Packet)) {
     let (outgoing, mut out) = (Outgoing::new(request_id, packet), BytesMut::new());
-    let written = FrameEncoder::new(VERSION_3, usize::MAX).encode(&outgoing, &mut out);
+    let written = FrameEncoder::new(usize::MAX).encode(&outgoing, &mut out);
     assert!(written.is_ok(), "{written:?}");
     let frame = out.split_off(LENGTH_BYTES).freeze();
     assert_eq!(checksum::verify(&frame), Ok(()));

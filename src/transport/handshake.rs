@@ -20,11 +20,12 @@ use super::Options;
 use super::codec::{CodecError, FrameDecoder, FrameEncoder, Outgoing};
 use super::members::{Claim, Members};
 use super::restored::Restored;
+use crate::kv::FeatureLevel;
 use crate::net::Stream;
 use crate::raft::{NodeId, Term};
 use crate::wire::checksum::Mismatch;
 use crate::wire::member::Release;
-use crate::wire::packet::{Introduction, Packet, VERSION_3};
+use crate::wire::packet::{Introduction, Packet};
 use crate::wire::peer::{ClusterId, Frame, Hello, VERSION_MAX, VERSION_MIN, Welcome};
 
 /// Why a handshake failed.
@@ -91,24 +92,14 @@ impl From<CodecError> for HandshakeError {
 pub(super) struct PeerInfo {
     /// Its identity and log position at the time of the handshake.
     pub(super) claim: Claim,
-    /// The negotiated protocol version.
-    pub(super) version: u32,
     pub(super) cluster_id: Option<ClusterId>,
     /// The largest frame that it accepts.
     pub(super) frame_max_bytes: u32,
-    /// `None` for release 0.1.0.
-    pub(super) release: Option<Release>,
+    pub(super) release: Release,
     /// See [`Introduction::origin`].
     pub(super) origin: Option<u64>,
     /// Whether our side of the handshake included the cluster's id.
     pub(super) has_our_id: bool,
-}
-
-impl PeerInfo {
-    /// The highest feature level that the peer supports.
-    pub(super) fn max_level(&self) -> u32 {
-        self.release.as_ref().map_or(1, |release| release.max_level)
-    }
 }
 
 /// A connection that has completed its handshake.
@@ -176,7 +167,7 @@ impl Identity {
             incarnation: options.incarnation,
             frame_max_bytes: options.frame_max_bytes,
             members,
-            required_level: 1,
+            required_level: FeatureLevel::FLOOR.0,
             unproven_from_level: None,
         }
     }
@@ -297,11 +288,13 @@ impl Identity {
         ))
     }
 
-    /// Precedes the other checks, whose errors describe the cluster and can mark a member as wiped.
+    /// Precedes the other checks, whose errors describe the cluster and can mark a member as wiped. A release
+    /// below the floor may know neither the proof nor this version of the protocol, so it is told to upgrade first.
     fn check_password(&self, peer: &PeerInfo) -> Result<(), Rejection> {
         match self.unproven_from_level {
+            _ if peer.release.max_level < FeatureLevel::FLOOR.0 => Ok(self.check_level(peer)?),
             None => Ok(()),
-            Some(level) if peer.max_level() < level => Ok(self.check_level(peer)?),
+            Some(level) if peer.release.max_level < level => Ok(self.check_level(peer)?),
             Some(_) => Err(format!(
                 "node {} has not proved that it has the password of node {}: give both the same cluster.secret_file, \
                  or as redis-server the same --requirepass or users. If one runs an earlier release, upgrade it, or \
@@ -313,11 +306,20 @@ impl Identity {
     }
 
     fn check_level(&self, peer: &PeerInfo) -> Result<(), String> {
-        let (id, supported, required) = (peer.claim.node_id, peer.max_level(), self.required_level);
+        let (id, own, required) = (peer.claim.node_id, self.node_id, self.required_level);
+        let (version, supported) = (&peer.release.version, peer.release.max_level);
         if supported >= required {
             return Ok(());
         }
-        let version = peer.release.as_ref().map_or("0.1.0", |release| &release.version);
+        if supported < FeatureLevel::FLOOR.0 {
+            let (current, previous) = (Release::current().version, Release::PREVIOUS);
+            return Err(format!(
+                "node {id} runs raftline {version}, and node {own} runs {current}, which needs {previous} or later: \
+                 upgrade node {id}. To leave {version}, stop all nodes and start them with {current}, or upgrade one \
+                 node at a time to {previous} first; until a majority runs {current}, node {own} can return to its \
+                 earlier release"
+            ));
+        }
         Err(format!(
             "node {id} runs raftline {version}, which supports feature level {supported}, but the cluster is at \
              feature level {required}: upgrade node {id}"
@@ -394,13 +396,9 @@ impl Welcome {
     }
 }
 
-/// The newest version that both sides speak. Version 3 requires a handshake with a release, and thus a checksum.
-fn agreed_version(offered: u32, release: Option<&Release>) -> u32 {
-    offered.min(if release.is_some() {
-        VERSION_MAX
-    } else {
-        VERSION_3 - 1
-    })
+/// Only release 0.1.0 does not introduce itself.
+fn release_and_origin(introduction: Option<Introduction>) -> (Release, Option<u64>) {
+    introduction.map_or_else(|| (Release::new("0.1.0", 1), None), |it| (it.release, it.origin))
 }
 
 /// Runs the dialing side of the handshake.
@@ -411,7 +409,7 @@ pub(super) async fn dial(
 ) -> Result<Established, HandshakeError> {
     write_frame(&mut stream, us.greeting(Frame::Hello(us.hello(peer)))).await?;
     let (frame, introduction, unread) = read_frame(&mut stream).await?;
-    let (release, origin) = introduction.map_or((None, None), |it| (Some(it.release), it.origin));
+    let (release, origin) = release_and_origin(introduction);
     let welcome = match frame {
         Frame::Welcome(welcome) => welcome,
         Frame::Refused { reason, is_stranger } => {
@@ -421,7 +419,6 @@ pub(super) async fn dial(
     };
     let info = PeerInfo {
         claim: welcome.claim(),
-        version: agreed_version(welcome.version, release.as_ref()),
         cluster_id: welcome.cluster_id,
         frame_max_bytes: welcome.frame_max_bytes,
         release,
@@ -444,14 +441,12 @@ pub(super) async fn accept(
     unread: Bytes,
 ) -> Result<Established, HandshakeError> {
     let (frame, introduction) = into_frame(first)?;
-    let (release, origin) = introduction.map_or((None, None), |it| (Some(it.release), it.origin));
+    let (release, origin) = release_and_origin(introduction);
     let Frame::Hello(hello) = frame else {
         return Err(unexpected(frame.name(), "Hello"));
     };
-    let version = agreed_version(hello.version_max, release.as_ref());
     let info = PeerInfo {
         claim: hello.claim(),
-        version,
         cluster_id: hello.cluster_id,
         frame_max_bytes: hello.frame_max_bytes,
         release,
@@ -462,7 +457,7 @@ pub(super) async fn accept(
         let welcome = us.welcome(&hello)?;
         us.check_peer(&info, info.cluster_id)?;
         us.check_certificate(&stream, &info.claim)?;
-        Ok(Welcome { version, ..welcome })
+        Ok(welcome)
     });
     match welcome {
         Ok(welcome) => write_frame(&mut stream, us.greeting(Frame::Welcome(welcome))).await?,

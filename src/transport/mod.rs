@@ -84,7 +84,7 @@ use crate::wire::checksum::Mismatch;
 #[doc(hidden)]
 pub use crate::wire::join::Profile;
 pub use crate::wire::member::{Release, Report};
-use crate::wire::packet::{Packet, VERSION_3};
+use crate::wire::packet::Packet;
 pub use crate::wire::peer::ClusterId;
 use crate::wire::peer::{Frame, HANDSHAKE_MAX_BYTES};
 
@@ -408,13 +408,13 @@ impl Transport {
     }
 
     /// Sends this node's health to a peer, on the dialed connection or else on the inbound one. Returns `false` if
-    /// there is no connection of version 3 or later, or if its queue is full.
+    /// there is no connection, or if its queue is full.
     pub fn report(&self, to: NodeId, report: Report) -> bool {
         let link = {
             let state = self.shared.state();
             state.dialed(to).or_else(|| state.inbound.get(&to).cloned())
         };
-        link.is_some_and(|link| link.peer.version >= VERSION_3 && link.push(0, Packet::Report(report)))
+        link.is_some_and(|link| link.push(0, Packet::Report(report)))
     }
 
     /// Sends a message about a read lease on the connection of the related Raft messages: the one that the leader has

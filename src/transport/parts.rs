@@ -18,9 +18,6 @@ use crate::wire::split::Split;
 /// The size of a fragment.
 const PART_BYTES: usize = BATCH_BYTES;
 
-/// The protocol version that added fragmentation.
-const SINCE_VERSION: u32 = 2;
-
 /// Frames above this size are fragmented. A full batch of entries is about the size of a fragment, and stays whole.
 const LONG_BYTES: usize = PART_BYTES + PART_BYTES / 8;
 
@@ -30,9 +27,9 @@ const ALLOCATION_FACTOR: usize = 4;
 /// From this size it allocates the announced length, because moving the buffer again would delay heartbeats.
 const TRUSTED_BYTES: usize = 4 << 20;
 
-/// Whether the frame must be fragmented for a peer of this protocol version.
-pub(super) fn is_long(packet: &Packet, version: u32) -> bool {
-    packet.size_bytes() > LONG_BYTES && version >= SINCE_VERSION
+/// Whether the frame must be fragmented.
+pub(super) fn is_long(packet: &Packet) -> bool {
+    packet.size_bytes() > LONG_BYTES
 }
 
 /// The remaining fragments of an encoded frame.
@@ -43,16 +40,16 @@ pub(super) struct Fragments {
 }
 
 impl Fragments {
-    pub(super) fn new(encoded: Bytes, version: u32) -> Fragments {
+    pub(super) fn new(encoded: Bytes) -> Fragments {
         let frame = encoded.slice(LENGTH_BYTES.min(encoded.len())..);
-        Fragments::of_split(Split::of(&frame), version)
+        Fragments::of_split(Split::of(&frame))
     }
 
-    pub(super) fn of_split(split: Split, version: u32) -> Fragments {
+    pub(super) fn of_split(split: Split) -> Fragments {
         Fragments {
             rest: split.head.chain(split.payload),
             // A peer that accepts the whole frame accepts a part of it.
-            encoder: FrameEncoder::new(version, usize::MAX),
+            encoder: FrameEncoder::new(usize::MAX),
         }
     }
 
@@ -143,7 +140,7 @@ mod tests {
             };
             let mut encoded = BytesMut::new();
             encode(7, &frame, usize::MAX, &mut encoded).unwrap();
-            let (mut pieces, mut whole) = (Fragments::new(encoded.freeze(), 2), Reassembly::default());
+            let (mut pieces, mut whole) = (Fragments::new(encoded.freeze()), Reassembly::default());
             let (mut out, mut made, mut count) = (BytesMut::new(), None, 0);
             while pieces.put_next(&mut out) {
                 assert_eq!(made, None, "nothing follows the last piece");
@@ -167,7 +164,7 @@ mod tests {
                 reply: vec![0; length].into(),
             };
             let mut encoded = BytesMut::new();
-            FrameEncoder::new(3, usize::MAX)
+            FrameEncoder::new(usize::MAX)
                 .encode(&Outgoing::new(7, frame), &mut encoded)
                 .unwrap();
             let (frame, mut whole) = (&encoded[LENGTH_BYTES..], Reassembly::default());
@@ -196,7 +193,6 @@ mod tests {
                 reply: vec![0; length].into(),
             })
         };
-        assert!(!is_long(&frame(PART_BYTES), 2) && is_long(&frame(LONG_BYTES), 2));
-        assert!(!is_long(&frame(100 * PART_BYTES), 1));
+        assert!(!is_long(&frame(PART_BYTES)) && is_long(&frame(LONG_BYTES)));
     }
 }

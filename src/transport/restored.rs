@@ -11,8 +11,8 @@
 //! The origin identifies the restored state, so a node that starts late can check that it has the same backup. The
 //! term lets a node that has log entries but no id check that they cannot be mistaken for the cluster's own.
 //!
-//! Releases before 0.1.3 do not skip to a higher index after that entry, so they must not share a founding with later
-//! ones. The later ones therefore invert the origin, which also shows in an id whether its cluster skips.
+//! Releases before 0.1.3 did not skip to a higher index after that entry. Later ones invert the origin, so an id in a
+//! stored log shows whether its cluster skips.
 
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -17,7 +17,8 @@ use crate::raft::{
     Addresses, AppendEntries, Entry, EntryId, Heartbeat, HeartbeatResponse, Membership, Message, Payload,
     ReadIndex, ReadIndexResponse, Term, VoteResponse,
 };
-use crate::wire::peer::{Hello, VERSION_MAX, Welcome, decode, encode};
+use crate::wire::packet::{Framing, Introduction};
+use crate::wire::peer::{Hello, VERSION_MAX, Welcome};
 
 const LONG: Duration = Duration::from_secs(20);
 
@@ -178,7 +179,7 @@ struct Fake {
 fn hello(from: u64, to: u64) -> Hello {
     Hello {
         version_min: 1,
-        version_max: 1,
+        version_max: VERSION_MAX,
         cluster_name: "test".into(),
         cluster_id: None,
         node_id: NodeId(from),
@@ -188,6 +189,40 @@ fn hello(from: u64, to: u64) -> Hello {
         membership_index: Index(0),
         last_log_term: Term(0),
     }
+}
+
+/// A frame as the previous release sends it.
+fn encoded(request_id: u64, frame: Frame) -> BytesMut {
+    encoded_by(
+        Release::new(Release::PREVIOUS, FeatureLevel::FLOOR.0),
+        request_id,
+        frame,
+    )
+}
+
+fn encoded_by(release: Release, request_id: u64, frame: Frame) -> BytesMut {
+    let packet = match frame {
+        Frame::Hello(_) | Frame::Welcome(_) => Packet::Greeting(
+            Box::new(frame),
+            Introduction {
+                release,
+                origin: None,
+            },
+        ),
+        frame => frame.into(),
+    };
+    let (mut buffer, max_bytes, has_checksum) = (BytesMut::new(), usize::MAX, true);
+    packet
+        .encode(
+            request_id,
+            Framing {
+                max_bytes,
+                has_checksum,
+            },
+            &mut buffer,
+        )
+        .unwrap();
+    buffer
 }
 
 impl Fake {
@@ -211,11 +246,6 @@ impl Fake {
 
     /// Accepts a connection as node 2, with this frame limit.
     async fn accept(listener: &TcpListener, frame_max_bytes: u32) -> Fake {
-        Fake::accept_speaking(1, listener, frame_max_bytes).await
-    }
-
-    /// The same, with this version of the protocol.
-    async fn accept_speaking(version: u32, listener: &TcpListener, frame_max_bytes: u32) -> Fake {
         let (stream, _) = timeout(LONG, listener.accept())
             .await
             .expect("nobody dials")
@@ -223,7 +253,7 @@ impl Fake {
         let mut fake = Fake::new(stream);
         assert!(matches!(fake.recv().await, Some((0, Frame::Hello(_)))));
         let welcome = Welcome {
-            version,
+            version: VERSION_MAX,
             cluster_id: None,
             node_id: NodeId(2),
             incarnation: 5,
@@ -236,9 +266,7 @@ impl Fake {
     }
 
     async fn send(&mut self, request_id: u64, frame: Frame) {
-        let mut buffer = BytesMut::new();
-        encode(request_id, &frame, usize::MAX, &mut buffer).unwrap();
-        self.stream.write_all(&buffer).await.unwrap();
+        self.stream.write_all(&encoded(request_id, frame)).await.unwrap();
     }
 
     /// The next frame; `None` at the end of the connection.
@@ -246,7 +274,11 @@ impl Fake {
         let read = async {
             let mut bytes = vec![0; self.stream.read_u32().await.ok()? as usize];
             self.stream.read_exact(&mut bytes).await.ok()?;
-            Some(decode(bytes.into()).unwrap())
+            match Packet::decode(bytes.into()).unwrap() {
+                (id, Packet::Frame(frame)) => Some((id, frame)),
+                (id, Packet::Greeting(frame, _)) => Some((id, *frame)),
+                other => panic!("{other:?}"),
+            }
         };
         timeout(LONG, read).await.expect("no frame")
     }
@@ -861,7 +893,7 @@ fn trap_3_27_a_small_frame_overtakes_the_rest_of_a_long_one() {
     run(async {
         let (listener, address) = listener().await;
         let mut node = with_deep_queues(&address).await;
-        let mut fake = Fake::accept_speaking(2, &listener, 100_000_000).await;
+        let mut fake = Fake::accept(&listener, 100_000_000).await;
         node.connected().await;
         let long = append(1, 40_000_000);
         assert!(node.transport.send(envelope(1, 2, 0, long.clone())));
@@ -885,8 +917,8 @@ fn trap_3_27_a_small_frame_overtakes_the_rest_of_a_long_one() {
         }
         // What the two kernels hold cannot be overtaken.
         assert!(before.is_some_and(|before| before < 20_000_000), "{before:?}");
-        let (_, frame) = decode(whole.into()).unwrap();
-        assert!(matches!(frame, Frame::Raft { message, .. } if message == long));
+        let (_, packet) = Packet::decode(whole.into()).unwrap();
+        assert!(matches!(packet, Packet::Frame(Frame::Raft { message, .. }) if message == long));
     });
 }
 
@@ -982,8 +1014,7 @@ fn a_newer_connection_replaces_the_older_and_responses_do_not_cross() {
 fn abandoned_connections_do_not_displace_a_live_one() {
     run(async {
         let mut node = Node::start(options(1), &[]).await;
-        let mut bytes = BytesMut::new();
-        encode(0, &Frame::Hello(hello(2, 1)), usize::MAX, &mut bytes).unwrap();
+        let bytes = encoded(0, Frame::Hello(hello(2, 1)));
         // The node does not run until all are closed.
         for _ in 0..5 {
             let mut stream = std::net::TcpStream::connect(&node.address).unwrap();
@@ -1098,7 +1129,7 @@ fn a_dead_peer_does_not_affect_the_others() {
         let (stream, _) = listener.accept().await.unwrap();
         let mut fake = Fake::new(stream);
         assert!(matches!(fake.recv().await, Some((0, Frame::Hello(_)))));
-        let (version, node_id) = (1, NodeId(3));
+        let (version, node_id) = (VERSION_MAX, NodeId(3));
         let welcome = Welcome {
             version,
             cluster_id: None,
@@ -1212,7 +1243,7 @@ fn a_flooding_peer_is_throttled_and_does_not_starve_the_others() {
                 message: heartbeat(1),
             };
             while buffer.len() < 60_000 {
-                encode(1, &beat, usize::MAX, &mut buffer).unwrap();
+                buffer.extend(encoded(1, beat.clone()));
             }
             while fake.stream.write_all(&buffer).await.is_ok() {
                 sent += buffer.len() as u64;

@@ -1,4 +1,4 @@
-//! The messages about read leases. A node sends them only from feature level 7, which every peer then supports.
+//! The messages about read leases.
 
 use super::peer::{BadFrame, bad};
 use super::proto::peer as proto;

@@ -5,7 +5,7 @@ use crate::kv::FeatureLevel;
 
 pub(crate) use proto::CommonSettings;
 
-/// The software that a node runs. Release 0.1.0 does not send this, and supports feature level 1.
+/// The software that a node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Release {
@@ -16,6 +16,9 @@ pub struct Release {
 }
 
 impl Release {
+    /// The oldest release that this one runs beside. Its highest level is [`FeatureLevel::FLOOR`].
+    pub(crate) const PREVIOUS: &str = "0.1.7";
+
     const VERSION_MAX_BYTES: usize = 64;
 
     /// Creates a release. The version ends up in logs and in `STATUS`, so it is truncated to 64 characters, and any
@@ -43,7 +46,7 @@ impl Release {
     }
 }
 
-/// A member's current health, sent one way over connections of protocol version 3 or later.
+/// A member's current health, sent one way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
@@ -96,7 +99,6 @@ pub struct Report {
     /// The member is the leader, and has recently delayed writes.
     pub(crate) write_delay: Option<WriteDelay>,
     pub(crate) allowance: Allowance,
-    /// Since 0.1.7.
     pub(crate) settings: Option<CommonSettings>,
 }
 
@@ -114,12 +116,11 @@ pub(crate) enum WriteDelay {
     Speculation = 9,
     Rename = 10,
     Replies = 11,
-    ReservedElement = 12,
     Disk = 13,
 }
 
 impl WriteDelay {
-    pub(crate) const ALL: [WriteDelay; 13] = [
+    pub(crate) const ALL: [WriteDelay; 12] = [
         Self::Memory,
         Self::Snapshot,
         Self::CatchUp,
@@ -131,13 +132,12 @@ impl WriteDelay {
         Self::Speculation,
         Self::Rename,
         Self::Replies,
-        Self::ReservedElement,
         Self::Disk,
     ];
 
     /// Its position in [`Self::ALL`].
     pub(crate) fn index(self) -> usize {
-        self as usize - 1
+        Self::ALL.iter().take_while(|other| **other != self).count()
     }
 
     /// Its name in the metrics.
@@ -187,10 +187,6 @@ impl WriteDelay {
                 "the size of a write depends on a RENAME, MOVE or SWAPDB that may be in flight",
             ),
             Self::Replies => ("replies", "too many large replies for the leader's free memory"),
-            Self::ReservedElement => (
-                "reserved_element",
-                "a blocked client has yet to take the element that is reserved for it",
-            ),
             Self::Disk => ("disk", "earlier entries are waiting for slow disks"),
         }
     }
@@ -201,7 +197,7 @@ impl WriteDelay {
 pub(crate) struct Allowance {
     pub(crate) allocation_bytes: u64,
     pub(crate) execution_bytes: u64,
-    /// `None` without a limit, and from release 0.1.3.
+    /// `None` without a limit.
     pub(crate) spare_bytes: Option<u64>,
     pub(crate) cache_target_bytes: Option<u64>,
 }

@@ -12,9 +12,6 @@ use super::proto::peer as proto;
 use super::proto::peer::frame::Kind;
 use crate::raft::{LeaseMessage, Term};
 
-/// The protocol version that added checksums, releases and reports.
-pub(crate) const VERSION_3: u32 = 3;
-
 /// The contents of a frame.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Packet {

@@ -2,9 +2,8 @@
 //!
 //! A frame on the wire is a 4-byte big-endian length followed by a protobuf `Frame` of that length
 //! (`proto/peer.proto`). [`encode`] appends both to a buffer, and [`decode`] takes the bytes after the length. The
-//! transport splits the stream into frames and limits their length. Both functions cover versions 1 and 2, and a node
-//! speaks at most version 2 to a peer whose handshake [`encode`] wrote. The additions of version 3 are in `packet` and
-//! `checksum`.
+//! transport splits the stream into frames and limits their length. Both functions leave out what a node adds, which is in
+//! `packet` and `checksum`: a node rejects a peer whose handshake [`encode`] wrote.
 //!
 //! [`decode`] checks everything that can be checked within one frame: every oneof is set, no node id is 0, an entry id
 //! has index 0 exactly if it has term 0, entries are consecutive from `prev_log.index + 1`, and their terms never
@@ -32,7 +31,7 @@ use crate::raft::{
 use crate::raft::{Entry, EntryId, Index, NodeId, Term};
 
 /// The oldest version of the protocol that this program speaks.
-pub const VERSION_MIN: u32 = 1;
+pub const VERSION_MIN: u32 = 3;
 
 /// The newest version of the protocol that this program speaks.
 pub const VERSION_MAX: u32 = 3;

@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::member::Release;
 use super::peer::{BadFrame, ClusterId, bad, cluster_id_from_proto, node_id_from_proto};
 use super::proto::peer as proto;
 use crate::base::address::is_address;
 use crate::base::limits::SHARDS_MAX;
 use crate::base::slot::SlotRange;
+use crate::kv::FeatureLevel;
 use crate::raft::NodeId;
 
 /// These bound what decoding allocates. A record of three members takes a few hundred bytes.
@@ -47,8 +49,8 @@ pub(crate) struct ShardPoll {
     /// A hash of the IDs of the shards that the sender has accepted.
     pub(crate) known: u64,
     pub(crate) others: Vec<ShardRecord>,
-    /// Whether the sender's shard belongs to a deployment that has had all slots. `None` from release 0.1.3.
-    pub(crate) is_established: Option<bool>,
+    /// Whether the sender's shard belongs to a deployment that has had all slots.
+    pub(crate) is_established: bool,
     /// Whether the sender counts the receiver's shard as part of its deployment.
     pub(crate) knows_receiver: bool,
 }
@@ -57,7 +59,7 @@ pub(crate) struct ShardPoll {
 pub(crate) fn encode_roster(others: Vec<ShardRecord>) -> Bytes {
     let poll = ShardPoll {
         others,
-        is_established: Some(true),
+        is_established: true,
         ..ShardPoll::default()
     };
     poll.encode().into()
@@ -71,13 +73,22 @@ pub(crate) fn encode_hello(cluster_name: String, peer_address: String) -> Bytes 
     let hello = proto::ShardHello {
         cluster_name,
         peer_address,
+        release: Some(Release::current().to_proto()),
     };
     hello.encode_to_vec().into()
 }
 
-/// Returns the cluster's name and the peer address.
+/// Returns the cluster's name and the peer address. Fails for a release below the floor. Up to 0.1.7 a hello names
+/// none, so a shard of 0.1.4 to 0.1.6 passes: it speaks exactly as 0.1.7 does.
 pub(crate) fn decode_hello(bytes: Bytes) -> Result<(String, String), BadFrame> {
-    decode(bytes, RECORD_MAX_BYTES).map(|hello: proto::ShardHello| (hello.cluster_name, hello.peer_address))
+    let hello: proto::ShardHello = decode(bytes, RECORD_MAX_BYTES)?;
+    match hello.release.map(|it| Release::new(&it.version, it.max_level)) {
+        Some(Release { version, max_level }) if max_level < FeatureLevel::FLOOR.0 => Err(bad(format!(
+            "the other shard runs raftline {version}: upgrade it to {} or later",
+            Release::PREVIOUS
+        ))),
+        _ => Ok((hello.cluster_name, hello.peer_address)),
+    }
 }
 
 fn decode<T: Message + Default>(bytes: Bytes, max_bytes: usize) -> Result<T, BadFrame> {
@@ -99,7 +110,7 @@ impl ShardPoll {
             own: self.own.as_ref().map(ShardRecord::encode).unwrap_or_default(),
             known: self.known,
             others: others.collect(),
-            is_established: self.is_established,
+            is_established: Some(self.is_established),
             knows_receiver: self.knows_receiver,
         };
         poll.encode_to_vec()
@@ -107,6 +118,12 @@ impl ShardPoll {
 
     pub(crate) fn decode(bytes: Bytes) -> Result<ShardPoll, BadFrame> {
         let poll: proto::ShardPoll = decode(bytes, POLL_MAX_BYTES)?;
+        if !poll.own.is_empty() && poll.is_established.is_none() {
+            return Err(bad(format!(
+                "the other shard runs raftline 0.1.3: upgrade it to {} or later",
+                Release::PREVIOUS
+            )));
+        }
         let others = poll.others.into_iter().take(SHARDS_MAX).map(ShardRecord::decode);
         Ok(ShardPoll {
             own: (!poll.own.is_empty())
@@ -114,7 +131,7 @@ impl ShardPoll {
                 .transpose()?,
             known: poll.known,
             others: others.collect::<Result<_, _>>()?,
-            is_established: poll.is_established,
+            is_established: poll.is_established.unwrap_or(false),
             knows_receiver: poll.knows_receiver,
         })
     }
@@ -210,12 +227,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_shard_below_the_floor_is_told_to_upgrade() {
+        let own = ShardRecord::example(1, "0-99").encode();
+        let poll = proto::ShardPoll {
+            own,
+            ..Default::default()
+        };
+        let error = ShardPoll::decode(poll.encode_to_vec().into()).unwrap_err();
+        assert!(error.to_string().contains("0.1.3: upgrade it"), "{error}");
+        for (release, is_admitted) in [(None, true), (Some(Release::new("0.1.6", 7).to_proto()), false)] {
+            let hello = proto::ShardHello {
+                release,
+                ..Default::default()
+            };
+            assert_eq!(decode_hello(hello.encode_to_vec().into()).is_ok(), is_admitted);
+        }
+    }
+
+    #[test]
     fn a_poll_round_trips_unless_it_is_invalid() {
         let poll = ShardPoll {
             own: Some(ShardRecord::example(1, "0-9")),
             known: 5,
             others: vec![ShardRecord::example(2, "10-16383")],
-            is_established: Some(false),
+            is_established: false,
             knows_receiver: true,
         };
         assert_eq!(ShardPoll::decode(poll.encode().into()).unwrap(), poll);

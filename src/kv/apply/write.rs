@@ -269,6 +269,15 @@ impl Write {
             .map_or(of_prefixes, |feature| feature.level.max(of_prefixes))
     }
 
+    /// What keeps a cluster at `level`, which is at least the floor, from logging it.
+    #[inline]
+    pub(crate) fn feature_above(&self, level: FeatureLevel) -> Option<Feature> {
+        if level >= FeatureLevel::LATEST {
+            return None;
+        }
+        self.mutation.feature().filter(|feature| feature.level > level)
+    }
+
     /// Returns the equivalent for a cluster at `level`, or `None` if the write needs no change.
     ///
     /// The base level has no owners, so the user is checked here and then omitted.

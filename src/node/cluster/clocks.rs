@@ -21,11 +21,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::level::level_error;
 use super::skew::{self, MemberSkews, Skew, difference};
-use crate::kv::{self, Code, Control, FeatureLevel, Reply};
+use crate::kv::{Code, Control, Reply};
 use crate::node::context::{Context, Now, OpenLog};
-use crate::raft::{EntryId, Envelope, Message, NodeId, Payload, ProposeError};
+use crate::raft::{EntryId, Envelope, Message, NodeId, ProposeError};
 
 /// Reports take time to arrive, so the clocks of other members may be this much later than they appear.
 const TRANSIT_MS: u64 = 100;
@@ -34,13 +33,12 @@ const TRANSIT_MS: u64 = 100;
 /// above the usual noise, because a change of the offset shifts absolute expiry times.
 const LAG_MAX_MS: i64 = 100;
 
-/// How long a majority must disagree with cluster time before the leader sets it back, or steps log time.
+/// How long a majority must disagree with cluster time before the leader sets it back.
 const CORRECT_AFTER_MS: u64 = 5000;
 
 /// Compares log time with the members' wall clocks, and corrects it.
 #[derive(Debug)]
 pub struct ClockSync {
-    started: Now,
     /// The last reading of [`ClockSync::notice_step`].
     last: Now,
     /// How far this process has moved cluster time forward, on balance.
@@ -70,7 +68,6 @@ impl Agreed {
 impl ClockSync {
     pub fn new(started: Now) -> ClockSync {
         ClockSync {
-            started,
             last: started,
             shifted_ms: 0,
             skew: Skew::default(),
@@ -90,7 +87,7 @@ impl ClockSync {
         let now = cx.now.ticks;
         let clocks = wall_clocks(cx);
         self.members.observe(&clocks, now);
-        let agreed = self.agreed_time(cx, &clocks);
+        let agreed = agreed_time(cx, &clocks);
         if !cx.follow_leader_time() && !cx.clock.is_established() {
             estimate_time(cx, agreed);
         }
@@ -110,45 +107,17 @@ impl ClockSync {
         }
     }
 
-    /// `None` while too few clocks are known.
-    fn agreed_time(&self, cx: &Context, clocks: &BTreeMap<NodeId, u64>) -> Option<Agreed> {
-        // A member that runs 0.1.0 reports no clock. It counts as the most cautious of the known clocks, which include
-        // this node's own as it was set when the process started.
-        let started = self.started;
-        let unstepped_ms = started.wall_ms.saturating_add(cx.now.ticks.since(started.ticks));
-        let clock = |id: NodeId, cautious: fn(u64, u64) -> u64| match cx.peers.is_legacy(id) {
-            true => Some(clocks.values().copied().fold(unstepped_ms, cautious)),
-            false => clocks.get(&id).copied(),
-        };
-        let earliest_ms = cx.raft.quorum_value(|id| clock(id, u64::min))??;
-        let Reverse(latest_ms) = cx.raft.quorum_value(|id| clock(id, u64::max).map(Reverse))??;
-        Some(Agreed {
-            earliest_ms,
-            latest_ms,
-        })
-    }
-
     fn correct_time(&mut self, cx: &mut Context, by_ms: i64) {
-        let has_lasted = self.skew.has_lasted(CORRECT_AFTER_MS);
-        if cx.log_level() >= FeatureLevel::V2 {
-            let may_go_back = match cx.raft.membership().voters.len() {
-                // A lone voter only undoes its own corrections. If it followed a slow clock that is then set right
-                // during a restart, the difference would count as downtime and expire keys.
-                1 => self.skew.is_large() && by_ms.saturating_add(self.shifted_ms) >= -LAG_MAX_MS,
-                // Delayed reports make clocks look slow, but never fast.
-                _ => has_lasted,
-            };
-            if by_ms > LAG_MAX_MS || may_go_back {
-                // The next review tries again.
-                let _ = self.shift_cluster_time(cx, by_ms);
-            }
-        } else if has_lasted && by_ms > 0 && may_step_time(cx) {
-            tracing::warn!(
-                by_ms,
-                "stepping log time forward to the wall clocks of a majority"
-            );
-            cx.clock
-                .establish(cx.time_ms().saturating_add_signed(by_ms), cx.now.ticks);
+        let may_go_back = match cx.raft.membership().voters.len() {
+            // A lone voter only undoes its own corrections. If it followed a slow clock that is then set right
+            // during a restart, the difference would count as downtime and expire keys.
+            1 => self.skew.is_large() && by_ms.saturating_add(self.shifted_ms) >= -LAG_MAX_MS,
+            // Delayed reports make clocks look slow, but never fast.
+            _ => self.skew.has_lasted(CORRECT_AFTER_MS),
+        };
+        if by_ms > LAG_MAX_MS || may_go_back {
+            // The next review tries again.
+            let _ = self.shift_cluster_time(cx, by_ms);
         }
     }
 
@@ -167,10 +136,7 @@ impl ClockSync {
 
     /// RAFT SYNCTIME on the leader.
     pub fn propose_sync(&mut self, cx: &mut Context) -> Result<EntryId, Reply> {
-        if cx.log_level() < FeatureLevel::V2 {
-            return Err(level_error(cx, FeatureLevel::V2, "RAFT SYNCTIME"));
-        }
-        let agreed = self.agreed_time(cx, &wall_clocks(cx));
+        let agreed = agreed_time(cx, &wall_clocks(cx));
         let Some(agreed) = agreed.filter(|agreed| skew::agree(agreed.earliest_ms, agreed.latest_ms)) else {
             let text = "no majority of the voters agrees on the time; check their clocks with STATUS; nothing was done";
             return Err(Reply::error(Code::Err, text));
@@ -188,6 +154,18 @@ impl ClockSync {
         problems.extend(self.members.problems());
         problems.extend(self.skew.describe().as_deref().map(time_problem));
     }
+}
+
+/// `None` while too few clocks are known.
+fn agreed_time(cx: &Context, clocks: &BTreeMap<NodeId, u64>) -> Option<Agreed> {
+    let earliest_ms = cx.raft.quorum_value(|id| clocks.get(&id).copied())??;
+    let Reverse(latest_ms) = cx
+        .raft
+        .quorum_value(|id| clocks.get(&id).copied().map(Reverse))??;
+    Some(Agreed {
+        earliest_ms,
+        latest_ms,
+    })
 }
 
 fn wall_clocks(cx: &Context) -> BTreeMap<NodeId, u64> {
@@ -230,32 +208,6 @@ pub fn would_advance_time(cx: &Context, envelope: &Envelope) -> bool {
         && reported > Some(cx.time_ms().saturating_add(AHEAD_MS))
 }
 
-/// A leader that runs 0.1.0 sends no reports, but an entry that it has not committed yet was stamped just now.
-#[inline]
-pub fn learn_time_from(cx: &mut Context, envelope: &Envelope) {
-    if !cx.clock.is_established()
-        && cx.peers.is_legacy(envelope.from)
-        && envelope.term >= cx.raft.term()
-        && let Message::AppendEntries(append) = &envelope.message
-        && let Some(entry) = append.entries.last()
-        && entry.id.term == envelope.term
-        && entry.id.index > append.leader_commit
-        && let Payload::Command(bytes) = &entry.payload
-        && let Some(time_ms) = kv::decode_time(bytes)
-    {
-        cx.clock.establish(time_ms, cx.now.ticks);
-    }
-}
-
-/// Level 1 has no offset, and a step shortens TTLs. So it waits until there are none, and needs real clocks.
-fn may_step_time(cx: &Context) -> bool {
-    cx.store.next_expiry().is_none()
-        && cx.raft.log().last().index.0 == cx.store.applied()
-        && cx
-            .raft
-            .has_quorum(|id| id == cx.raft.id() || cx.peers.report(id).is_some())
-}
-
 /// What to add to this node's wall clock to get cluster time; 0 while the two agree or log time is not known.
 pub fn wall_clock_error_ms(cx: &Context) -> i64 {
     let (cluster_ms, wall_ms) = (cx.cluster_time_ms(), cx.now.wall_ms);
@@ -268,6 +220,6 @@ pub fn wall_clock_error_ms(cx: &Context) -> i64 {
 fn time_problem(skew: &str) -> String {
     format!(
         "cluster time is {skew} the wall clocks, so absolute expiry times (EXPIREAT) are off by that much: check the \
-         clocks, then run RAFT SYNCTIME (it needs feature level 2)"
+         clocks, then run RAFT SYNCTIME"
     )
 }

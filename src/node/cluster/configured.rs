@@ -1,23 +1,22 @@
 //! Records `cluster.cache_databases` and `cluster.delivery` in the log, if they differ from what a configuration has
 //! set last. An absent key changes nothing.
 
-use super::level::{lacks_level, level_error};
-use crate::kv::{ConfigureCacheDatabases, DeliveryMode, FeatureLevel, Reply};
+use crate::kv::ConfigureCacheDatabases;
 use crate::node::context::{Context, Founding, OpenLog};
 
 /// Call it regularly, and right after the feature level is raised, so that a new cluster's first pop is covered.
 pub fn configure_settings(cx: &mut Context) {
-    let (proposed, level) = (cx.configured_entry, cx.log_level());
+    let proposed = cx.configured_entry;
     let is_pending = proposed.term == cx.raft.term() && cx.store.applied() < proposed.index.0;
     if !cx.raft.is_leader() || is_pending || is_frozen(cx) {
         return;
     }
     let cache = (cx.settings.cache_databases)
-        .filter(|wanted| level >= FeatureLevel::V8 && !cx.store.has_configured_cache(wanted))
+        .filter(|wanted| !cx.store.has_configured_cache(wanted))
         .map(|databases| ConfigureCacheDatabases { databases }.into());
     let delivery = (cx.settings.delivery.as_ref())
-        .filter(|wanted| level >= FeatureLevel::V7 && !wanted.is_applied(&cx.store))
-        .map(|wanted| wanted.entry(level));
+        .filter(|wanted| !wanted.is_applied(&cx.store))
+        .map(|wanted| wanted.entry(cx.log_level()));
     for entry in cache.into_iter().chain(delivery) {
         cx.configured_entry = OpenLog::interrupting(cx)
             .propose(entry)
@@ -32,11 +31,6 @@ fn is_frozen(cx: &Context) -> bool {
 
 /// Says if this node's `cluster.delivery` is not what a configuration has set last.
 pub fn delivery_problem(cx: &Context, is_behind: bool) -> Option<String> {
-    if cx.store.level() < FeatureLevel::V7 {
-        let is_needed = cx.settings.delivery.as_ref()?.mode != DeliveryMode::default();
-        let risk = "until then, a pop can lose its element";
-        return lacking_level(cx, FeatureLevel::V7, "cluster.delivery", risk).filter(|_| is_needed);
-    }
     if !has_leaders_settings(cx, is_behind) {
         return None;
     }
@@ -60,10 +54,6 @@ pub fn delivery_problem(cx: &Context, is_behind: bool) -> Option<String> {
 /// Says if this node's `cluster.cache_databases` is not what a configuration has set last.
 pub fn cache_problem(cx: &Context, is_behind: bool) -> Option<String> {
     let wanted = cx.settings.cache_databases.as_ref()?;
-    if cx.store.level() < FeatureLevel::V8 {
-        let remedy = "until then, remove the key and use CONFIG SET cache-databases";
-        return lacking_level(cx, FeatureLevel::V8, "cluster.cache_databases", remedy);
-    }
     let differs = has_leaders_settings(cx, is_behind) && !cx.store.has_configured_cache(wanted);
     (differs && !cx.raft.is_leader()).then(|| {
         format!(
@@ -75,13 +65,9 @@ pub fn cache_problem(cx: &Context, is_behind: bool) -> Option<String> {
 
 /// Whether the applied state shows what the leader has configured.
 fn has_leaders_settings(cx: &Context, is_behind: bool) -> bool {
-    !is_behind && cx.raft.leader().is_some() && cx.has_applied_in_term() && !is_frozen(cx)
-}
-
-/// Says if the cluster lacks the feature level that a key needs to take effect.
-fn lacking_level(cx: &Context, level: FeatureLevel, key: &str, meanwhile: &str) -> Option<String> {
-    match lacks_level(cx, level).then(|| level_error(cx, level, key))? {
-        Reply::Error(error) => Some(error.text.replace("nothing was done", meanwhile)),
-        _ => None,
-    }
+    !is_behind
+        && cx.raft.leader().is_some()
+        && cx.has_applied_in_term()
+        && !cx.is_below_floor()
+        && !is_frozen(cx)
 }

@@ -51,7 +51,7 @@ pub(crate) struct ShardMap {
     pub(in crate::node) is_replaying: bool,
     /// As in the log.
     roster: Bytes,
-    /// Whether this node leads at a feature level that has a roster.
+    /// Whether this node leads, and so keeps the roster in the log.
     pub(in crate::node) writes_roster: bool,
     /// `shard.seeds`, without those that have turned out to be in this shard.
     pub(in crate::node) seeds: Vec<String>,
@@ -273,7 +273,7 @@ impl ShardMap {
             own: self.own().cloned(),
             known,
             others: others.collect(),
-            is_established: Some(self.is_closed()),
+            is_established: self.is_closed(),
             knows_receiver: self.knows(receiver),
         }
     }

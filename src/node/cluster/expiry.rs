@@ -3,7 +3,7 @@
 
 use super::backlog::Backlog;
 use super::outage::{APPLY_MAX_MS, Outages};
-use crate::kv::{Control, ExpireDue, FeatureLevel, RenewLeases};
+use crate::kv::{Control, ExpireDue};
 use crate::node::context::{Context, OpenLog};
 use crate::raft::{EntryId, Term, Ticks};
 
@@ -108,8 +108,6 @@ impl Expiry {
         }
         let is_done = if cx.store.leases_len() == 0 {
             true
-        } else if cx.log_level() < FeatureLevel::V2 {
-            cx.propose(RenewLeases {}).is_ok()
         } else {
             self.extended_ms = cx.time_ms();
             let extend = Control::ExtendLeases {
@@ -139,7 +137,7 @@ impl Expiry {
         };
         // A fenced shard renews no leases, and keeps them for its backup.
         let mut due_ms = due_ms.filter(|_| !cx.store.is_fenced())?;
-        if cx.store.leases_len() > 0 && cx.store.level() >= FeatureLevel::V2 && self.has_extended_leases(cx) {
+        if cx.store.leases_len() > 0 && self.has_extended_leases(cx) {
             let last_ms = cx.store.time_ms().max(self.extended_ms);
             let interval_ms = (last_ms - self.extended_ms).clamp(CHECKPOINT_MIN_MS, CHECKPOINT_MAX_MS);
             due_ms = due_ms.min(last_ms.saturating_add(interval_ms));

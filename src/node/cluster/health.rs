@@ -19,9 +19,6 @@ const REPORT_INTERVAL_MS: u64 = 1000;
 /// The minimum time between two reviews while nothing changes.
 const REVIEW_INTERVAL_MS: u64 = 50;
 
-/// The minimum time between two transfers to a member of unknown health, which may hand leadership straight back.
-const BLIND_TRANSFER_INTERVAL_MS: u64 = 60_000;
-
 /// Election timeouts between two attempts to transfer leadership in one term. Reads wait during each attempt.
 const TRANSFER_RETRY_TIMEOUTS: u64 = 4;
 
@@ -33,7 +30,6 @@ pub struct HealthMonitor {
     report_at: Ticks,
     review_at: Ticks,
     transfer_at: (Term, Ticks),
-    blind_transfer_at: Ticks,
     /// The level that the host requires of peers.
     enforced_level: FeatureLevel,
     host_check: HostCheck,
@@ -141,12 +137,8 @@ impl HealthMonitor {
         let Some(successor) = cx.raft.successor().filter(|id| cx.raft.is_active(*id)) else {
             return;
         };
-        match cx.raft.peer_health(successor) {
-            Health::Healthy => {}
-            Health::Unknown if cx.peers.is_legacy(successor) && self.blind_transfer_at <= now => {
-                self.blind_transfer_at = now.after(BLIND_TRANSFER_INTERVAL_MS);
-            }
-            Health::Unknown | Health::Unhealthy => return,
+        if cx.raft.peer_health(successor) != Health::Healthy {
+            return;
         }
         let retry_ms = TRANSFER_RETRY_TIMEOUTS * cx.raft.election_timeout_ms();
         self.transfer_at = (term, now.after(retry_ms));

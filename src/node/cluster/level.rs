@@ -13,9 +13,6 @@ use crate::node::context::{Context, OpenLog};
 use crate::raft::NodeId;
 use crate::transport::Release;
 
-/// The only release that does not name itself in the handshake.
-const FIRST_RELEASE: &str = "0.1.0";
-
 /// The cluster's feature level and the releases of its members.
 pub fn versions(cx: &Context) -> Versions {
     let ids = cx.raft.membership().addresses.keys();
@@ -31,17 +28,9 @@ pub fn versions(cx: &Context) -> Versions {
 fn release_of(cx: &Context, id: NodeId) -> Option<Release> {
     if id == cx.raft.id() {
         Some(Release::current())
-    } else if cx.peers.is_legacy(id) {
-        Some(Release::new(FIRST_RELEASE, FeatureLevel::BASE.0))
     } else {
         cx.peers.release(id).cloned()
     }
-}
-
-/// The highest level that this peer is known to read.
-pub(super) fn peer_level(cx: &Context, peer: NodeId) -> FeatureLevel {
-    let named = cx.peers.release(peer).map_or(0, |release| release.max_level);
-    FeatureLevel(named).max(cx.store.level())
 }
 
 /// The highest level that this node's release and configuration allow.
@@ -74,7 +63,11 @@ pub fn raise_level(cx: &mut Context) {
     } else {
         FeatureLevel::FLOOR
     };
-    if level > cx.log_level() && OpenLog::interrupting(cx).propose_control(&Control::RaiseLevel(level)).is_ok() {
+    if level > cx.log_level()
+        && OpenLog::interrupting(cx)
+            .propose_control(&Control::RaiseLevel(level))
+            .is_ok()
+    {
         tracing::info!(%level, "raising the feature level");
     }
 }
@@ -101,23 +94,9 @@ pub fn floor_problem(cx: &Context) -> Option<String> {
             cx.raft.id()
         ),
     };
-    (level < floor).then(|| format!("this node is at feature level {level}, and serves clients from level {floor}: {remedy}"))
-}
-
-/// Whether the cluster is known to be below `level`, whatever this node has applied so far.
-pub fn is_held_below(cx: &Context, level: FeatureLevel) -> bool {
-    if cx.raft.is_leader() {
-        return cx.log_level() < level;
-    }
-    let members = cx.raft.membership().addresses.keys().copied();
-    let mut ids = members.chain([cx.raft.id()]).chain(cx.raft.leader());
-    ids.any(|id| cx.peers.is_legacy(id) || level_allowed_by(cx, id).is_some_and(|allowed| allowed < level))
-}
-
-/// Whether the cluster is below `level`. A node that has yet to apply its log, as after a restart, may not know.
-pub fn lacks_level(cx: &Context, level: FeatureLevel) -> bool {
-    let is_current = || cx.raft.leader().is_some() && cx.has_applied_in_term();
-    cx.store.level() < level && (is_current() || is_held_below(cx, level))
+    (level < floor).then(|| {
+        format!("this node is at feature level {level}, and serves clients from level {floor}: {remedy}")
+    })
 }
 
 /// The error for `what`, which needs a higher level than the cluster has. It names the members to attend to.
@@ -134,12 +113,6 @@ pub fn level_error(cx: &Context, needed: FeatureLevel, what: &str) -> Reply {
         Error::NEEDS_LEVEL
     );
     Reply::error(code, text)
-}
-
-/// Whether the cluster may rise to `level` as soon as all its members have started.
-pub(super) fn may_rise_to(cx: &Context, level: FeatureLevel) -> bool {
-    let mut ids = cx.raft.membership().addresses.keys();
-    ids.all(|id| known_remedy(cx, *id, level).is_none())
 }
 
 /// What the operator has to do, if this member is known to hold the cluster below `needed`.

@@ -26,20 +26,20 @@ mod space;
 
 pub use absence::Absences;
 pub use backlog::Backlog;
-pub use clocks::{ClockSync, learn_time_from, wall_clock_error_ms, would_advance_time};
+pub use clocks::{ClockSync, wall_clock_error_ms, would_advance_time};
 pub(crate) use cluster_clients::ClusterClients;
 pub use configured::{cache_problem, configure_settings, delivery_problem};
 pub(crate) use directory::{Directory, ShardMap, ShardView, uncovered};
 pub use expiry::Expiry;
 pub use failover::FailoverAnnouncer;
 pub(crate) use failover::is_announcement;
-pub use gating::{Forward, check_size, lower, lower_for, readable_by};
+pub use gating::{check_level, check_size, is_readable_by};
 pub use health::{HealthMonitor, health_problems, unfit_successor};
 pub use host_check::HostCheck;
 pub use lag::Lag;
 #[cfg(test)]
 pub use level::level_error;
-pub use level::{allowed_level, floor_problem, is_held_below, lacks_level, level_problem, raise_level, versions};
+pub use level::{allowed_level, floor_problem, level_problem, raise_level, versions};
 pub use outage::{Outages, delayed_write};
 pub(crate) use priority::Priorities;
 pub use protection::protection;

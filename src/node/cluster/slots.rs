@@ -2,7 +2,7 @@
 
 use super::Directory;
 use crate::base::slot::SlotRange;
-use crate::kv::{AssignSlots, Code, FeatureLevel, Reply, Shard, Split};
+use crate::kv::{AssignSlots, Code, Reply, Shard, Split};
 use crate::node::context::{Context, OpenLog};
 
 /// Call it regularly. A repeated entry has no effect.
@@ -10,7 +10,6 @@ pub fn assign_slots(cx: &mut Context) {
     if let Some(slots) = cx.awaited_slots()
         && cx.founding.is_done()
         && cx.has_applied_in_term()
-        && cx.log_level() >= FeatureLevel::V4
     {
         // Only a leader succeeds.
         let _ = OpenLog::interrupting(cx).propose(AssignSlots { slots });
@@ -32,10 +31,7 @@ pub fn unassigned_problem(cx: &Context) -> Option<String> {
         .slots
         .filter(|_| cx.store.shard().is_none() && cx.has_applied_in_term())?;
     Some(match cx.awaited_slots() {
-        Some(_) => format!(
-            "slots {slots} are not in the log yet: the leader needs shard.slots too, and feature level 4, for which \
-             every member must have started"
-        ),
+        Some(_) => format!("slots {slots} are not in the log yet: the leader needs shard.slots too"),
         None => format!(
             "shard.slots is {slots}, but this cluster has keys or leases from before: remove the setting, or split \
              the cluster with raftline restore --slots"

@@ -4,19 +4,16 @@
 
 use super::Context;
 use crate::base::limits::EXECUTION_MIN_BYTES;
-use crate::kv::{ExecutionBudget, FeatureLevel};
+use crate::kv::ExecutionBudget;
 
 /// A long request is run, replicated and applied, and each may take the time of the budget.
 const PHASES: u64 = 3;
 
 impl Context {
-    /// How long a script may run, if the node and the feature level have execution budgets.
+    /// How long a script may run, if the node has execution budgets.
     #[inline]
     pub fn execution_time_ms(&self) -> Option<u64> {
-        let limits = self.settings.execution_limits;
-        limits
-            .filter(|_| self.log_level() >= FeatureLevel::V4)
-            .map(|(_, time_ms)| time_ms)
+        self.settings.execution_limits.map(|(_, time_ms)| time_ms)
     }
 
     #[inline]
@@ -44,11 +41,6 @@ impl Context {
     /// The running time that a request timeout leaves to a script. One that takes longer causes a stall.
     pub fn timely_ms(&self) -> u64 {
         self.options.request_timeout_ms / 4
-    }
-
-    /// How long a command waits for the waiters of its keys to take the elements that are reserved for them.
-    pub fn precedence_ms(&self) -> u64 {
-        self.raft.election_timeout_ms() / 2
     }
 
     /// The most that a stall adds to a request's timeout.

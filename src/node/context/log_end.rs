@@ -69,7 +69,7 @@ impl Context {
 
     /// The applied hold time if this node may use read leases, and otherwise 0.
     pub fn read_lease_hold_ms(&self) -> u64 {
-        match self.has_read_leases && self.raft.configured_hold_ms() > 0 {
+        match self.raft.configured_hold_ms() > 0 {
             true => self.store.read_lease_hold_ms(),
             false => 0,
         }

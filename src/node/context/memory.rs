@@ -61,7 +61,6 @@ fn paced_bytes(report: &Report) -> u64 {
     }
 }
 
-/// Release 0.1.3 reports only what is free.
 fn spare_bytes(report: &Report) -> u64 {
     report.allowance.spare_bytes.unwrap_or(0).max(free_bytes(report))
 }

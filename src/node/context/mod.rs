@@ -35,7 +35,7 @@ pub use memory::{BURST_MS, TURNOVER_MS};
 pub use open_log::OpenLog;
 pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
 pub use origin::{Local, Origin};
-pub use peer_request::{CENSUS, PROBE, PeerRequest, TopicsUpdate, is_for_any_member, is_write};
+pub use peer_request::{CENSUS, PROBE, PeerRequest, TopicsUpdate, is_for_any_member, is_unordered_write};
 pub use peers::list;
 use peers::{Peers, TimedReport};
 pub use reply_rate::ReplyRate;
@@ -72,10 +72,6 @@ pub struct Context {
     pub writes_paused_until: Ticks,
     /// The last entry with `cluster.delivery` that this node has proposed.
     pub configured_entry: EntryId,
-    /// The host carries the messages of read leases, so `promises_lease` may enable them.
-    pub has_read_leases: bool,
-    /// Whether the host is known to carry reports. An embedder's need not.
-    pub has_reports: bool,
     pub service: Service,
     /// Set when this node is elected.
     log_end: Option<LogEnd>,
@@ -105,8 +101,6 @@ impl Context {
             trials: TrialBudget::default(),
             writes_paused_until: Ticks(0),
             configured_entry: EntryId::default(),
-            has_read_leases: false,
-            has_reports: false,
             log_end: None,
             delays: Delays::default(),
             gaps: Gaps::default(),
@@ -249,25 +243,20 @@ impl Context {
         self.store.level() < FeatureLevel::FLOOR
     }
 
-    /// Whether a leader parks a peer's request.
-    pub fn holds_request(&self, is_write: bool) -> bool {
-        self.raft.is_transferring()
-            || !self.founding.is_done()
-            || self.is_below_floor()
-            || is_write && (self.pauses_writes() || self.awaits_clocks())
+    /// Whether a leader cannot serve requests yet, or any longer.
+    pub fn holds_requests(&self) -> bool {
+        self.raft.is_transferring() || !self.founding.is_done() || self.is_below_floor()
     }
 
-    /// Whether a leader may have a lag that the next restart would take from a new TTL. Level 1 cannot record a lag.
+    /// Whether a leader may have a lag that the next restart would take from a new TTL.
     #[inline]
     pub fn awaits_clocks(&self) -> bool {
-        !self.clock.is_verified && self.has_reports && self.log_level() >= FeatureLevel::V2
+        !self.clock.is_verified
     }
 
     /// Whether a leader takes the writes of streams. Otherwise they wait at their senders.
     pub fn accepts_streams(&self) -> bool {
-        !self.raft.is_transferring()
-            && self.founding.is_done()
-            && !self.is_below_floor()
+        !self.holds_requests()
             && !self.awaits_clocks()
             && self.awaited_slots().is_none_or(|slots| slots == SlotRange::ALL)
     }

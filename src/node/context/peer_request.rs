@@ -2,14 +2,13 @@
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 
-use crate::kv::{WaiterChanges, Write};
+use crate::kv::WaiterChanges;
 use crate::node::api::{MembershipChange, Silence};
 use crate::raft::{Addresses, Index, NodeId};
 
 /// A request that is forwarded to the leader, or that the leader sends to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
-    Write(Write),
     /// Transfer leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
     Change(MembershipChange),
@@ -19,21 +18,19 @@ pub enum PeerRequest {
     HashAt(Index),
     /// Confirm that the cluster can do without this member while it resyncs.
     Spare(NodeId),
-    /// Set the cluster's time to the voters' wall clocks. Needs feature level 2.
+    /// Set the cluster's time to the voters' wall clocks.
     SyncTime,
-    /// Count the followers that have this index. Needs feature level 2.
+    /// Count the followers that have this index.
     Replication(Index),
-    /// Add and remove a node's blocked clients. Needs feature level 4.
+    /// Add and remove a node's blocked clients.
     Waiters(WaiterChanges),
-    /// Record the hashes of the cached keys that a member has read. Any member serves it. Needs feature level 5.
-    Reads(Bytes),
-    /// Replaces `Reads` from feature level 6, with the time and the count of each key.
+    /// Record the time and the count of the uses of keys on a member. Any member serves it.
     Uses(Bytes),
     /// Return a page of all such records, from this segment on. Any member serves it.
     UsesFrom(u8),
-    /// Tell whether the cluster was working during this time. Any member serves it, since 0.1.7.
+    /// Tell whether the cluster was working during this time. Any member serves it.
     WentOn(Silence),
-    /// Update the copy of a member's subscriptions. Needs feature level 8.
+    /// Update the copy of a member's subscriptions.
     Topics(TopicsUpdate),
 }
 
@@ -48,7 +45,7 @@ pub struct TopicsUpdate {
     pub rows: Bytes,
 }
 
-const WRITE: u8 = 1;
+const UNORDERED_WRITE: u8 = 1;
 const TRANSFER: u8 = 2;
 const ADD: u8 = 3;
 const PROMOTE: u8 = 4;
@@ -59,7 +56,6 @@ const SPARE: u8 = 8;
 const SYNC_TIME: u8 = 9;
 const REPLICATION: u8 = 20;
 const WAITERS: u8 = 21;
-const READS: u8 = 22;
 const USES: u8 = 23;
 const USES_FROM: u8 = 24;
 const WENT_ON: u8 = 25;
@@ -75,10 +71,6 @@ impl PeerRequest {
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::new();
         match self {
-            PeerRequest::Write(write) => {
-                bytes.put_u8(WRITE);
-                write.encode(&mut bytes);
-            }
             PeerRequest::Transfer(target) => put_head(&mut bytes, TRANSFER, target.map_or(0, |id| id.0)),
             PeerRequest::Change(MembershipChange::Add { id, addresses, voter }) => {
                 put_head(&mut bytes, ADD, id.0);
@@ -92,10 +84,6 @@ impl PeerRequest {
             PeerRequest::Waiters(changes) => {
                 bytes.put_u8(WAITERS);
                 changes.write_to(&mut bytes);
-            }
-            PeerRequest::Reads(hashes) => {
-                bytes.put_u8(READS);
-                bytes.put_slice(hashes);
             }
             PeerRequest::Uses(records) => {
                 bytes.put_u8(USES);
@@ -126,9 +114,6 @@ impl PeerRequest {
     pub fn decode(bytes: &Bytes) -> Result<PeerRequest, String> {
         let id = || number(bytes).map(NodeId);
         match bytes.first() {
-            Some(&WRITE) => Write::decode(bytes.slice(1..))
-                .map(PeerRequest::Write)
-                .map_err(|error| error.to_string()),
             Some(&TRANSFER) => Ok(PeerRequest::Transfer(Some(id()?).filter(|id| id.0 > 0))),
             Some(&ADD) => add(bytes.get(1..).unwrap_or_default()),
             Some(&PROMOTE) => Ok(PeerRequest::Change(MembershipChange::Promote(id()?))),
@@ -136,7 +121,6 @@ impl PeerRequest {
             Some(&WAITERS) => WaiterChanges::from_bytes(&bytes.slice(1..))
                 .map(PeerRequest::Waiters)
                 .map_err(|error| error.to_string()),
-            Some(&READS) => Ok(PeerRequest::Reads(bytes.slice(1..))),
             Some(&USES) => Ok(PeerRequest::Uses(bytes.slice(1..))),
             Some(&USES_FROM) => u8::try_from(number(bytes)?)
                 .map(PeerRequest::UsesFrom)
@@ -154,16 +138,14 @@ impl PeerRequest {
     }
 }
 
-pub fn is_write(request: &Bytes) -> bool {
-    request.first() == Some(&WRITE)
+/// Whether it is a write outside a stream, which release 0.1.7 sends while it has applied only feature level 1.
+pub fn is_unordered_write(request: &Bytes) -> bool {
+    request.first() == Some(&UNORDERED_WRITE)
 }
 
 /// Whether any member serves the request, not only the leader.
 pub fn is_for_any_member(request: &Bytes) -> bool {
-    matches!(
-        request.first(),
-        Some(&(HASH_AT | READS | USES | USES_FROM | WENT_ON))
-    )
+    matches!(request.first(), Some(&(HASH_AT | USES | USES_FROM | WENT_ON)))
 }
 
 fn topics(mut bytes: Bytes) -> Result<PeerRequest, TryGetError> {
@@ -228,19 +210,10 @@ fn add(bytes: &[u8]) -> Result<PeerRequest, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::Command;
 
     #[test]
     fn forwarded_requests_round_trip() {
         let requests = [
-            PeerRequest::Write(Command::FlushAll.into()),
-            PeerRequest::Write(
-                Command::Increment {
-                    key: Bytes::from_static(b"k"),
-                    by: -3,
-                }
-                .into(),
-            ),
             PeerRequest::Transfer(None),
             PeerRequest::Transfer(Some(NodeId(7))),
             PeerRequest::Change(MembershipChange::Add {
@@ -259,7 +232,6 @@ mod tests {
             PeerRequest::Replication(Index(9)),
             PeerRequest::Spare(NodeId(3)),
             PeerRequest::Waiters(WaiterChanges::default()),
-            PeerRequest::Reads(Bytes::from_static(&[7; 16])),
             PeerRequest::Uses(Bytes::from_static(&[1; 13])),
             PeerRequest::UsesFrom(9),
             PeerRequest::WentOn(Silence {
@@ -278,7 +250,7 @@ mod tests {
             &b""[..],
             &[99],
             &[TRANSFER, 1],
-            &[WRITE, 255, 255],
+            &[UNORDERED_WRITE, 255, 255],
             &[REMOVE],
             &[WAITERS, 1],
             &[WENT_ON, 0, 0, 0, 0, 0, 0, 0, 4, 0],

@@ -70,37 +70,24 @@ impl ClockGap {
 /// Releases and reports by member. [`Peers::prune`] bounds it by the membership and the open connections.
 #[derive(Debug, Default)]
 pub struct Peers {
-    /// From the latest handshake. `None` stands for 0.1.0, which names no release and sends no reports.
-    releases: BTreeMap<NodeId, Option<Release>>,
+    /// From the latest handshake.
+    releases: BTreeMap<NodeId, Release>,
     reports: BTreeMap<NodeId, TimedReport>,
     gaps: BTreeMap<NodeId, ClockGap>,
 }
 
 impl Peers {
-    pub fn set_release(&mut self, peer: NodeId, release: Option<Release>) {
-        if release.is_none() {
-            self.forget_report(peer);
-        }
+    pub fn set_release(&mut self, peer: NodeId, release: Release) {
         self.releases.insert(peer, release);
     }
 
-    /// Records a connection. A host that passes on no releases has peers that name none.
-    pub fn connected(&mut self, peer: NodeId) {
-        self.releases.entry(peer).or_default();
-    }
-
     pub fn release(&self, peer: NodeId) -> Option<&Release> {
-        self.releases.get(&peer)?.as_ref()
+        self.releases.get(&peer)
     }
 
-    /// Whether the latest handshake with this peer named no release.
-    pub fn is_legacy(&self, peer: NodeId) -> bool {
-        matches!(self.releases.get(&peer), Some(None))
-    }
-
-    /// Whether the peer seems to be down. This cannot be known of a peer that never reports.
+    /// Whether the peer seems to be down.
     pub fn is_silent(&self, peer: NodeId) -> bool {
-        !self.reports.contains_key(&peer) && !self.is_legacy(peer)
+        !self.reports.contains_key(&peer)
     }
 
     pub fn set_report(&mut self, peer: NodeId, report: Report, at: Ticks) {

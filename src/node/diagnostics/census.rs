@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::links::Links;
-use crate::kv::{FeatureLevel, Reply};
+use crate::kv::Reply;
 use crate::node::context::{CENSUS, Context, Host, Local};
 use crate::raft::NodeId;
 
@@ -32,7 +32,7 @@ pub struct Censuses {
 }
 
 impl Censuses {
-    /// Calls `only` or all other members, except those that are unreachable or whose release has no census.
+    /// Calls `only` or all other members, except those that are unreachable.
     pub fn start(
         &mut self,
         cx: &mut Context,
@@ -42,13 +42,8 @@ impl Censuses {
         caller: Local,
         host: &mut impl Host,
     ) {
-        let understands = |id: &NodeId| {
-            let release = cx.peers.release(*id);
-            release.is_some_and(|release| release.max_level >= FeatureLevel::V3.0)
-        };
         let members: Vec<NodeId> = (cx.raft.membership().others(cx.raft.id()))
             .filter(|id| only.is_none_or(|only| only == *id) && links.is_responsive(cx, *id))
-            .filter(understands)
             .collect();
         let request = Bytes::from([&[CENSUS][..], request].concat());
         let deadline = cx.now.ticks.after(CENSUS_TIMEOUT_MS);

@@ -46,7 +46,7 @@ struct Link {
 
 impl Link {
     fn silent_ms(&self, cx: &Context, peer: NodeId) -> Option<u64> {
-        let sends_reports = !cx.peers.is_legacy(peer) && cx.raft.membership().contains(peer);
+        let sends_reports = cx.raft.membership().contains(peer);
         (sends_reports || cx.raft.progress_of(peer).is_some()).then(|| cx.now.ticks.since(self.heard))
     }
 }

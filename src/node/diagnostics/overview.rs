@@ -47,7 +47,7 @@ pub struct ClusterMember {
     /// Older releases do not send it.
     #[serde(default)]
     pub state: MemberState,
-    /// `None` if it did not respond to the observer, or runs 0.1.0.
+    /// `None` if it did not respond to the observer.
     pub view: Option<MemberView>,
 }
 

@@ -21,9 +21,8 @@ impl Probe {
         serde_json::from_slice(request.strip_prefix(&[PROBE])?).ok()
     }
 
-    /// Returns the call's sequence number, or `None` if the peer is disconnected or runs 0.1.0, which has no probes.
+    /// Returns the call's sequence number, or `None` if the peer is disconnected.
     pub fn send(self, cx: &mut Context, to: NodeId, host: &mut impl Host) -> Option<u64> {
-        cx.peers.release(to)?;
         let mut request = vec![PROBE];
         serde_json::to_writer(&mut request, &self).ok()?;
         let deadline = cx.now.ticks.after(Inspection::PEER_TIMEOUT_MS);

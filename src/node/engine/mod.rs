@@ -83,8 +83,6 @@ impl Engine {
             .with_links(shared.links.clone())
             .with_ledger(Arc::clone(&shared.ledger))
             .with_settings(start.settings)
-            .with_read_leases()
-            .with_reports()
             .with_joining(start.joining)
             .with_host_check(shared.health_check.clone())
             .with_stop_flag(Arc::clone(&shared.is_stopping))

@@ -1,6 +1,6 @@
 //! Publishes this node's shard in the directory, from which other shards and discovery read it.
 
-use crate::kv::{FeatureLevel, Shard, UsersDigest};
+use crate::kv::{Shard, UsersDigest};
 use crate::node::cluster::Directory;
 use crate::node::context::Context;
 use crate::raft::{NodeId, Ticks};
@@ -57,8 +57,7 @@ impl OwnRecord {
             bytes: cx.store.bytes(),
             digests: cx.store.common_digests(&mut self.users),
         });
-        directory.map().writes_roster =
-            cx.raft.leader() == Some(cx.raft.id()) && cx.store.level() >= FeatureLevel::V5;
+        directory.map().writes_roster = cx.raft.leader() == Some(cx.raft.id()) && !cx.is_below_floor();
         directory.set_roster(cx.store.roster());
         directory.map().is_replaying = is_replaying;
         if has_changed {

@@ -16,7 +16,7 @@ use crate::kv::{
     Shard, Store,
 };
 use crate::node::api::{Presence, Protection, Resources, Versions};
-use crate::node::cluster::{lacks_level, protection, wall_clock_error_ms};
+use crate::node::cluster::{protection, wall_clock_error_ms};
 use crate::node::replica::Replica;
 use crate::storage::HistoryExtent;
 
@@ -126,8 +126,6 @@ impl Published {
         self.update_settings(&cx.store);
         let shard = cx.store.shard().or_else(|| cx.awaited_slots().map(Shard::owning));
         self.shard.store(shard.map_or(0, Shard::to_bits), Relaxed);
-        self.lacks_level_5
-            .store(lacks_level(cx, FeatureLevel::V5), Relaxed);
         self.set_orders_pipelines(replica.orders_pipelines());
         self.clock_error_ms.store(wall_clock_error_ms(cx), Relaxed);
         *lock(&self.execution_budget) = cx.execution_budget();

@@ -111,7 +111,7 @@ impl Unsent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
     Own,
-    /// The member whose writes have this sender. Below feature level 8 it shares nothing, and this is like `Own`.
+    /// The member whose writes have this sender.
     Sender(u64),
     /// All members that are running.
     All,

@@ -2,7 +2,7 @@
 //! passes their registrations to the leader.
 
 use super::Replica;
-use crate::kv::{Mutation, SettleOffer, TakeReserved, UpdateWaiters};
+use crate::kv::{Mutation, SettleOffer, UpdateWaiters};
 use crate::node::api::{Task, Tasks};
 use crate::node::context::{Host, Local, PeerRequest, Service};
 use crate::node::feeds::Freshness;
@@ -24,7 +24,7 @@ impl<C> Replica<C> {
     pub(super) fn end_stale_listeners(&mut self) {
         let stale = self.reads.end_stale_feeds(&mut self.cx, !self.blocked.is_idle());
         if let Some(reason) = stale.or((self.cx.service == Service::Ended).then_some(Freshness::NO_QUORUM)) {
-            self.blocked.fail_stale(&self.cx.store, reason);
+            self.blocked.fail_stale(reason);
         }
     }
 
@@ -40,18 +40,14 @@ impl<C> Replica<C> {
         self.blocked.follow(self.cx.leader_in_term());
         self.blocked
             .advance(&self.cx.store, self.reads.feeds(), self.cx.now.ticks);
-        for id in self.sequencer.take_own_reservations(&self.cx) {
-            if self.blocked.accept_early(&self.cx.store, id) {
-                self.registrar.accept_early(id);
-            }
-        }
         self.blocked.time_out_acceptances(&self.cx);
         let mut has_submitted = self.submit_for_blocked(host);
         for (offer, note) in self.blocked.take_linked_acceptances() {
             self.registrar.accept_for_link(&self.cx, offer, note);
         }
         if !self.cx.is_below_floor()
-&& let Some((changes, local)) = self.blocked.take_changes(self.cx.now.ticks) {
+            && let Some((changes, local)) = self.blocked.take_changes(self.cx.now.ticks)
+        {
             match self.capacity_error() {
                 Some(error) => local.reply(error),
                 None => self.submit_to_leader(&PeerRequest::Waiters(changes), local, host),
@@ -72,8 +68,7 @@ impl<C> Replica<C> {
         if let Some(update) = mutation.as_op::<UpdateWaiters>() {
             self.blocked.on_added(&self.cx.store, &update.added);
         }
-        let settled = mutation.as_op::<SettleOffer>().map(|op| op.id);
-        let id = settled.or_else(|| Some(mutation.as_op::<TakeReserved>()?.id))?;
+        let id = mutation.as_op::<SettleOffer>()?.id;
         self.blocked.on_taken(&self.cx.store, id)
     }
 

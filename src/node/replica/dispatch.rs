@@ -8,13 +8,13 @@ use super::Replica;
 use crate::kv::{self, Code, DbIndex, Reply};
 use crate::node::api::{InFlight, Inspection, Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
 use crate::node::cluster::Replication;
-use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_write};
+use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_unordered_write};
 use crate::node::diagnostics::Probe;
 use crate::node::links::link_closed;
 use crate::node::membership::deadline_for;
 use crate::node::requests::{
-    BlockedCommand, Proposal, Proposer, Read, ReadKind, StreamRequest, WriteKind, not_leader, not_master,
-    unavailable, undecodable,
+    BlockedCommand, Read, ReadKind, StreamRequest, WriteKind, not_leader, not_master, unavailable,
+    undecodable,
 };
 use crate::raft::{Term, Ticks};
 use crate::transport::CallError;
@@ -25,11 +25,11 @@ impl<C> Replica<C> {
         self.submit_tasks(submission.into(), host);
     }
 
-    /// Whether a connection may have reads and writes in flight together. This needs feature level 2. It is also false
+    /// Whether a connection may have reads and writes in flight together. It is false
     /// until the node has caught up after a start or an election, because a snapshot would fail such reads.
     #[doc(hidden)]
     pub fn orders_pipelines(&self) -> bool {
-        self.own_writes.is_active() && self.cx.has_applied_in_term() && !self.reads.freshness().is_first()
+        self.cx.has_applied_in_term() && !self.reads.freshness().is_first()
     }
 
     pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
@@ -115,8 +115,9 @@ impl<C> Replica<C> {
             Task::Inspect(inspection) => self.inspect(inspection, local, host),
             #[rustfmt::skip]
             Task::Block { client, db, command: op, permit, link, is_pinned } => {
-                self.block(client, BlockedCommand { db, op, permit, link, is_pinned }, local, host)
-            },
+                let is_ordered = BlockedCommand::can_be_ordered(&*op);
+                self.block(client, BlockedCommand { db, op, permit, link, is_pinned, is_ordered }, local, host)
+            }
             Task::Unblock { client, error } => {
                 local.reply(Reply::Integer(self.unblock(client, error).into()))
             }
@@ -308,23 +309,18 @@ impl<C> Replica<C> {
         if is_for_any_member(request) {
             return self.execute_encoded(request, self.cx.request_deadline(), origin, host);
         }
-        if is_write(request)
-            && let Some(error) = self.overload_error()
-        {
-            return origin.reply(error, host);
+        if is_unordered_write(request) {
+            let text = "the cluster has just raised its feature level; nothing was written, try again";
+            return origin.reply(Reply::error(Code::TryAgain, text), host);
         }
-        // In another term this node may have rejected an earlier request, which must go first. Older releases send term
-        // 0. A diverged leader could reply wrongly, and is about to transfer leadership.
-        let is_own_term = [Term(0), self.cx.raft.term()].contains(&term);
+        // A diverged leader could reply wrongly, and is about to transfer leadership.
+        let is_own_term = term == self.cx.raft.term();
         if !self.cx.raft.is_leader() || !is_own_term || self.cx.is_retiring() || self.is_diverged() {
             return origin.reply(not_leader(), host);
         }
-        let deadline = if is_write(request) {
-            self.cx.request_deadline()
-        } else {
-            PeerRequest::decode(request).map_or(self.cx.now.ticks, |request| deadline_for(&self.cx, &request))
-        };
-        if self.router.pending().has_parked() || self.cx.holds_request(is_write(request)) {
+        let deadline = PeerRequest::decode(request)
+            .map_or(self.cx.now.ticks, |request| deadline_for(&self.cx, &request));
+        if self.router.pending().has_parked() || self.cx.holds_requests() {
             self.route(request.clone(), deadline, origin, host);
         } else {
             self.execute_encoded(request, deadline, origin, host);
@@ -346,7 +342,7 @@ impl<C> Replica<C> {
             && !self.on_page(sequence, &result)
             && !self.on_topics_response(sequence, &result)
         {
-            self.router.on_response(&self.cx, &self.stages, sequence, result);
+            self.router.on_response(&self.cx, sequence, result);
         }
     }
 
@@ -372,10 +368,6 @@ impl<C> Replica<C> {
         host: &mut impl Host<CallId = C>,
     ) {
         match request {
-            PeerRequest::Write(write) => self.propose(
-                Proposal::new(&self.cx, write, deadline, Proposer::Direct(origin)),
-                host,
-            ),
             PeerRequest::Transfer(target) => {
                 self.log_waiters();
                 let (health, cx) = (self.own_report(), &mut self.cx);
@@ -397,10 +389,6 @@ impl<C> Replica<C> {
                     self.registrar.on_changes(&self.cx, changes, is_script_running),
                     host,
                 );
-            }
-            PeerRequest::Reads(hashes) => {
-                self.reads.feeds().recency().on_hashes(&hashes);
-                origin.reply(Reply::Ok, host);
             }
             PeerRequest::Uses(records) => {
                 self.reads.feeds().recency().on_records(&records);

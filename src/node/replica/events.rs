@@ -4,8 +4,8 @@ use super::Replica;
 use super::recency::Page;
 use crate::node::api::Stamp;
 use crate::node::cluster::{
-    allowed_level, assign_slots, configure_settings, delayed_write, has_slow_log, learn_time_from,
-    raise_level, review_disks, review_read_leases,
+    allowed_level, assign_slots, configure_settings, delayed_write, has_slow_log, raise_level, review_disks,
+    review_read_leases,
 };
 use crate::node::context::{Host, SnapshotEvent};
 use crate::raft::{Envelope, Index, LeaseEnvelope, Message, NodeId, Payload};
@@ -14,7 +14,6 @@ use crate::transport::{Refusal, Release, Report};
 impl<C> Replica<C> {
     /// Handles a peer's Raft message.
     pub fn on_message(&mut self, mut envelope: Envelope) {
-        learn_time_from(&mut self.cx, &envelope);
         match &mut envelope.message {
             Message::TimeoutNow(_) => {
                 self.timeout_now = Some(envelope);
@@ -43,7 +42,7 @@ impl<C> Replica<C> {
     }
 
     /// Records the release that a peer named in its handshake. Call it before [`on_connected`](Self::on_connected).
-    pub fn on_release(&mut self, peer: NodeId, release: Option<Release>) {
+    pub fn on_release(&mut self, peer: NodeId, release: Release) {
         self.cx.peers.set_release(peer, release);
     }
 
@@ -53,7 +52,6 @@ impl<C> Replica<C> {
         self.applied_by.forget(peer);
         self.copies.insert(peer, Page::Wanted(0));
         self.diagnostics.on_connected(&self.cx, peer);
-        self.cx.peers.connected(peer);
         self.health.report_now();
         self.restrict_founding();
         self.cx.raft.peer_connected(peer, incarnation);
@@ -143,10 +141,7 @@ impl<C> Replica<C> {
     pub fn on_snapshot(&mut self, event: SnapshotEvent, host: &mut impl Host<CallId = C>) {
         match event {
             SnapshotEvent::Filled(envelope) => {
-                // Release 0.1.0 drops the chunks of a larger window.
-                if !self.cx.peers.is_legacy(envelope.to) {
-                    self.cx.raft.chunk_filled(&envelope);
-                }
+                self.cx.raft.chunk_filled(&envelope);
                 host.send(envelope);
             }
             SnapshotEvent::Stored {
@@ -291,7 +286,7 @@ impl<C> Replica<C> {
             write_delay: self.sequencer.delay(&self.cx),
             priority: self.priorities.own(&self.cx),
             hears_all_voters: self.hears_all_voters(),
-            delayed_write: delayed_write(&self.cx, self.first_write_sent_at()),
+            delayed_write: delayed_write(&self.cx, self.own_writes.first_sent_at(&self.cx)),
             executing: self.cx.raft.is_leader() && self.cx.is_stalled(),
             needs_promises: self.cx.raft.needs_promises(),
             ..Report::default()

@@ -209,18 +209,6 @@ impl<C> Replica<C> {
         self
     }
 
-    /// Lets followers hold read leases, if Raft is configured for leases. The host must carry their messages.
-    pub(in crate::node) fn with_read_leases(mut self) -> Replica<C> {
-        self.cx.has_read_leases = true;
-        self
-    }
-
-    /// Lets a leader wait for the clocks of a majority. The host must carry reports.
-    pub(in crate::node) fn with_reports(mut self) -> Replica<C> {
-        self.cx.has_reports = true;
-        self
-    }
-
     /// Starts with these feeds, whose history must lead to the current state.
     pub(in crate::node) fn with_feeds(self, feeds: Feeds) -> Replica<C> {
         let services = Services::new(&feeds);

@@ -1,4 +1,4 @@
-//! Replies without an entry to writes that change nothing, from feature level 6.
+//! Replies without an entry to writes that change nothing.
 //!
 //! The client's node marks a write that it expects to change nothing in its applied state. The leader tries a marked
 //! write on the state at the end of its log, when it would append it. If nothing changes, the write is a read of that
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Replica;
-use crate::kv::{Evaluation, FeatureLevel, Reply, Store, Write};
+use crate::kv::{Evaluation, Reply, Store, Write};
 use crate::node::api::{Answers, InFlight, Tasks};
 use crate::node::context::{Host, Local};
 use crate::node::requests::{Proposal, WriteKind, never_sent};
@@ -141,7 +141,7 @@ impl<C> Replica<C> {
         let is_busy = self.noops.is_changing && store.applied() < self.cx.raft.log().last().index.0;
         // Only an entry tells this node when to serve the connection's earlier reads.
         let is_pipelined = !is_alone || earlier.reads || earlier.writes || write.needs_record();
-        if is_pipelined || is_busy || store.level() < FeatureLevel::V6 || !store.predicts_noop(&write) {
+        if is_pipelined || is_busy || !store.predicts_noop(&write) {
             return self.write(write, WriteKind::Logged, local, host);
         }
         let (position, connection) = (self.own_writes.next_position(), local.answers.clone());

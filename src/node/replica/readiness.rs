@@ -5,7 +5,7 @@
 use super::Replica;
 use crate::node::cluster::{floor_problem, unassigned_problem};
 use crate::node::membership::removal_notice;
-use crate::raft::{NodeId, Status, Ticks};
+use crate::raft::{NodeId, Status};
 
 /// Whether this node was removed, as far as it can tell.
 fn has_left(raft: &Status<'_>) -> bool {
@@ -102,14 +102,8 @@ impl<C> Replica<C> {
                 "the new cluster accepts no writes yet: after a restore, it first writes a snapshot".into(),
             );
         }
-        let sent_at = self.first_write_sent_at();
+        let sent_at = self.own_writes.first_sent_at(&self.cx);
         floor_problem(&self.cx).or_else(|| self.lag.problem(&self.cx, self.reads.freshness(), sent_at))
-    }
-
-    /// When this node sent the leader its oldest pending write, in a stream or without one.
-    pub(super) fn first_write_sent_at(&self) -> Option<Ticks> {
-        let in_stream = self.own_writes.first_sent_at(&self.cx);
-        in_stream.or_else(|| self.router.first_sent_at(&self.cx))
     }
 
     pub(super) fn hears_all_voters(&self) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::kv::{FeatureLevel, Reply, Used, decode_reply};
+use crate::kv::{Reply, Used, decode_reply};
 use crate::node::api::Task;
 use crate::node::context::{Host, PeerRequest};
 use crate::raft::NodeId;
@@ -45,12 +45,10 @@ impl<C> Replica<C> {
     /// Sends the recent uses to the other members. Nothing depends on their responses.
     pub(super) fn share_uses(&mut self, host: &mut impl Host<CallId = C>) {
         let (cx, recency) = (&mut self.cx, self.reads.feeds().recency());
-        let as_records = cx.store.level() >= FeatureLevel::V6;
-        let request = match recency.take_batch(cx.now.ticks, as_records) {
-            Some(batch) if as_records => PeerRequest::Uses(batch).encode(),
-            Some(batch) if cx.store.level() >= FeatureLevel::V5 => PeerRequest::Reads(batch).encode(),
-            _ => return,
+        let Some(batch) = recency.take_batch(cx.now.ticks) else {
+            return;
         };
+        let request = PeerRequest::Uses(batch).encode();
         for id in Vec::from_iter(cx.raft.membership().others(cx.raft.id())) {
             cx.call(id, request.clone(), cx.request_deadline(), host);
         }
@@ -78,7 +76,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Returns whether the call was for a page. Any error ends the copy, such as that of an older release.
+    /// Returns whether the call was for a page. Any error ends the copy.
     pub(super) fn on_page(&mut self, call: u64, result: &Result<Bytes, CallError>) -> bool {
         let Some((&id, _)) = self
             .copies

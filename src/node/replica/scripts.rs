@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Replica;
-use crate::kv::{Evaluation, FeatureLevel, Reply, Write};
+use crate::kv::{Evaluation, Reply, Write};
 use crate::node::api::{InFlight, ReadMode};
 use crate::node::context::{Host, Local};
 use crate::node::requests::{Proposal, Proposer, ReadKind, StreamResponse, WriteKind, not_leader};
@@ -19,36 +19,19 @@ impl<C> Replica<C> {
         earlier: InFlight,
         host: &mut impl Host<CallId = C>,
     ) {
-        if write.mutation().kills_script() {
-            if self.local_scripts.kill(&self.cx, host) {
-                return local.reply(Reply::Ok);
-            }
-            // A kill may overtake the writes of other connections, but not those of its own.
-            if !earlier.writes && self.awaits_direct_writes() {
-                return self.write_directly(write, self.cx.request_deadline(), local, host);
-            }
+        if write.mutation().kills_script() && self.local_scripts.kill(&self.cx, host) {
+            return local.reply(Reply::Ok);
         }
         self.share_topics(host);
-        let kind = match self.cx.store.level() {
-            _ if write.needs_record() => WriteKind::Logged,
-            // Only an entry tells this node when to serve the connection's earlier reads.
-            level if earlier.reads || level < FeatureLevel::V3 => WriteKind::Logged,
-            level if earlier.writes || level < FeatureLevel::V5 => WriteKind::Skippable,
-            _ => WriteKind::LoneScript,
+        // Only an entry tells this node when to serve the connection's earlier reads.
+        let kind = match write.needs_record() || earlier.reads {
+            true => WriteKind::Logged,
+            false => WriteKind::Skippable,
         };
         self.write(write, kind, local, host);
     }
 
-    /// Whether new writes wait for those sent at feature level 1, which a script may be holding up. Kills do not count,
-    /// or overlapping ones would keep the node from using streams.
-    fn awaits_direct_writes(&self) -> bool {
-        self.cx.store.level() >= FeatureLevel::V2
-            && !self.own_writes.is_active()
-            && self.router.pending().has_write_besides_kills()
-    }
-
-    /// Accepts a script that may not write. It is a read, unless the leader has to cache its source, or the
-    /// connection's earlier writes may have been sent at feature level 1: a read waits only for numbered writes.
+    /// Accepts a script that may not write. It is a read, unless the leader has to cache its source.
     pub(super) fn read_script(
         &mut self,
         write: Arc<Write>,
@@ -57,8 +40,7 @@ impl<C> Replica<C> {
         in_flight: &mut InFlight,
         host: &mut impl Host<CallId = C>,
     ) {
-        let can_await_writes = !in_flight.writes || self.own_writes.is_active();
-        if can_await_writes && self.cx.store.runs_without_entry(&write) {
+        if self.cx.store.runs_without_entry(&write) {
             return self.query(ReadKind::Script(write), mode, local, in_flight);
         }
         let earlier = *in_flight;

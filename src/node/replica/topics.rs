@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Replica;
-use crate::kv::{Code, FeatureLevel, Reply, decode_reply};
+use crate::kv::{Code, Reply, decode_reply};
 use crate::node::context::{Host, PeerRequest, TopicsUpdate};
 use crate::node::feeds::Page;
 use crate::raft::{NodeId, Term, Ticks};
@@ -32,7 +32,6 @@ impl<C> Replica<C> {
         if let Some((_, leader)) = own.leader.filter(|_| !cx.raft.is_leader())
             && own.call.is_none()
             && own.not_before <= cx.now.ticks
-            && cx.store.level() >= FeatureLevel::V8
             && let Some(page) = broker.next_page()
         {
             own.pages += 1;

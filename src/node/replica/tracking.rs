@@ -1,7 +1,6 @@
 //! Submits the requests of tracking clients so that their replies pass through `TrackedRequests`.
 
 use super::Replica;
-use crate::kv::FeatureLevel;
 use crate::node::api::{Task, Tasks, TrackedReads};
 use crate::node::context::{Host, Local};
 use crate::raft::Ticks;
@@ -28,9 +27,7 @@ impl<C> Replica<C> {
             let position = self.own_writes.next_position();
             in_flight = self.submit_untracked(single, false, host);
             if is_write {
-                // At level 1, an accepted write may still be sent without its position.
-                let is_numbered =
-                    self.cx.store.level() >= FeatureLevel::V2 && self.own_writes.next_position() > position;
+                let is_numbered = self.own_writes.next_position() > position;
                 self.tracked
                     .on_write_submitted(local.ticket, is_numbered.then_some(position));
             }

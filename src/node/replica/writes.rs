@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::Replica;
 use super::withdrawals::reject_all;
-use crate::kv::{Code, FeatureLevel, Reply, Write};
-use crate::node::context::{Host, Local, Origin, PeerRequest};
+use crate::kv::{Reply, Write};
+use crate::node::context::{Host, Local, Origin};
 use crate::node::links::link_closed;
 use crate::node::requests::{
-    DirectWrites, Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error,
-    disk_error, never_sent, not_master, overload_error, undecodable,
+    Header, Proposal, Proposer, StreamRequest, StreamResponse, WriteKind, capacity_error, disk_error,
+    never_sent, not_master, overload_error, undecodable,
 };
 use crate::node::sequencer::{Decision, Parts, Sequencer};
 use crate::raft::{Term, Ticks};
@@ -29,55 +29,19 @@ impl<C> Replica<C> {
         if let Some(error) = error.or_else(|| self.overload_error()) {
             return local.reply(error);
         }
-        if self.own_writes.accepts(&self.cx) {
-            if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, kind, local, host) {
-                self.propose(proposal, host);
-            }
-            return;
-        }
-        self.write_directly(write, self.cx.request_deadline(), local, host);
-    }
-
-    /// Proposes or forwards a write without a stream, as at feature level 1.
-    pub(super) fn write_directly(
-        &mut self,
-        write: Arc<Write>,
-        deadline: Ticks,
-        local: Local,
-        host: &mut impl Host<CallId = C>,
-    ) {
-        let origin = Origin::Local(local);
-        let may_lead = self.cx.raft.is_leader() && !self.cx.holds_request(true);
-        // The router would forward a pinned write.
-        if write.is_pinned() && !self.cx.accepts_streams() {
-            origin.reply(not_master(), host);
-        } else if write.is_pinned() || may_lead && !self.router.has_backlog(&self.cx) {
-            self.propose(
-                Proposal::new(&self.cx, write, deadline, Proposer::Direct(origin)),
-                host,
-            );
-        } else {
-            let request = PeerRequest::Write(Arc::unwrap_or_clone(write));
-            self.route(request.encode(), deadline, origin, host);
+        if let Some(proposal) = self.own_writes.submit(&mut self.cx, write, kind, local, host) {
+            self.propose(proposal, host);
         }
     }
 
     /// Runs after entries are applied, because they show which writes must be sent again.
     pub(super) fn advance_writes(&mut self, host: &mut impl Host<CallId = C>) {
         self.advance_queue(host);
-        let direct = || match self.router.pending().has_local_write() {
-            true => DirectWrites::Pending,
-            false if self.sequencer.has_direct_write() => DirectWrites::Queued,
-            false => DirectWrites::None,
-        };
-        self.own_writes.advance(&mut self.cx, direct, host);
+        self.own_writes.advance(&mut self.cx, host);
         if !self.own_writes.returns.is_idle() {
             for (write, local) in self.own_writes.returns.next_round(&self.cx) {
                 self.write(write, WriteKind::Logged, local, host);
             }
-        }
-        while let Some(pending) = self.own_writes.pop_direct(&self.cx) {
-            self.write_directly(pending.write, pending.deadline, pending.local, host);
         }
         while let Some(proposal) = self.own_writes.send_parked(&mut self.cx, host) {
             self.propose(proposal, host);
@@ -94,7 +58,6 @@ impl<C> Replica<C> {
         let parked = [
             self.own_writes.first_parked_deadline(),
             self.resends.first_deadline(),
-            self.router.pending().first_parked_deadline(),
         ];
         let parked = parked
             .into_iter()
@@ -163,8 +126,7 @@ impl<C> Replica<C> {
     ) {
         self.inbound.on_write(header);
         // A diverged leader could reply wrongly, and is about to transfer leadership.
-        let is_serving =
-            self.cx.accepts_streams() && !self.is_diverged() && self.cx.log_level() >= FeatureLevel::V2;
+        let is_serving = self.cx.accepts_streams() && !self.is_diverged();
         if !is_serving || !self.is_stream_open(term, header) {
             return self.return_to_peer(call, header, host);
         }
@@ -208,7 +170,7 @@ impl<C> Replica<C> {
             let feeds = self.reads.feeds();
             self.sequencer.check_new_watches(&self.cx, feeds, &mut proposal);
         }
-        let decision = if proposal.kind.may_skip_log() && self.registrar.defers_only_polls(&self.cx) {
+        let decision = if proposal.kind.may_skip_log() && self.registrar.defers_only_polls() {
             self.decide_before_waiters(&proposal, host)
         } else {
             self.log_waiters();
@@ -261,7 +223,6 @@ impl<C> Replica<C> {
             cx: &self.cx,
             admission: &mut self.admission,
             feeds: self.reads.feeds(),
-            registrar: &self.registrar,
             scripts: &mut self.scripts,
             services: &self.services,
         };
@@ -320,7 +281,6 @@ impl<C> Replica<C> {
                 match proposal.proposer {
                     Proposer::Own(attempt) => self.own_writes.on_appended(attempt, id.index),
                     Proposer::Peer(call, ..) => self.router.on_proposed(id, deadline, Origin::Remote(call)),
-                    Proposer::Direct(origin) => self.router.on_proposed(id, deadline, origin),
                 }
             }
             Ok(None) => self.return_for_retry(proposal, host),
@@ -334,7 +294,6 @@ impl<C> Replica<C> {
         match proposer {
             Proposer::Own(attempt) => self.own_writes.is_current(&self.cx, *attempt),
             Proposer::Peer(_, term, header) => self.is_stream_open(*term, *header),
-            Proposer::Direct(_) => true,
         }
     }
 
@@ -343,7 +302,6 @@ impl<C> Replica<C> {
         match proposer {
             Proposer::Own(attempt) => self.own_writes.reply_without_entry(attempt, error),
             Proposer::Peer(call, ..) => host.answer(call, StreamResponse::Failed(error).encode()),
-            Proposer::Direct(origin) => origin.reply(error, host),
         }
     }
 
@@ -352,18 +310,6 @@ impl<C> Replica<C> {
         match proposal.proposer {
             Proposer::Own(attempt) => self.own_writes.on_returned(attempt),
             Proposer::Peer(call, _, header) => self.return_to_peer(call, header, host),
-            Proposer::Direct(origin) if proposal.write.is_pinned() => origin.reply(not_master(), host),
-            // It has waited in the queue, and parking it now could put it after a later write of its connection.
-            Proposer::Direct(origin) if self.router.pending().has_parked() => {
-                let text =
-                    "the leader began to change while this write was queued; nothing was written, try again";
-                origin.reply(Reply::error(Code::TryAgain, text), host);
-            }
-            Proposer::Direct(origin) => {
-                let request = PeerRequest::Write(Arc::unwrap_or_clone(proposal.write));
-                self.router
-                    .park_new(&mut self.cx, &request, proposal.deadline, origin);
-            }
         }
     }
 

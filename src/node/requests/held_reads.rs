@@ -3,33 +3,19 @@
 //! Only an entry advances the time by which keys expire, and a script or a slow entry can hold up the log for seconds.
 //! A read cannot treat such a key as absent either: an entry with an earlier time may still extend its TTL. So the read
 //! waits until the log has decided. The later reads of its connection wait behind it, and all others are served.
-//!
-//! A read of a key with reserved elements waits here too, for a short time, so that it finds what it would in Redis
-//! once the waiters have taken them. It is linearizable either way.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::read_queue::{Read, ReadKind};
-use crate::kv::{Extent, FeatureLevel, Reply, Target, Write};
+use crate::kv::{Reply, Write};
 use crate::node::context::Context;
 use crate::raft::Ticks;
 
-/// No read may find a key whose deadline is at or before this log time. A write that follows the read would not
-/// find it, and could create it again without its TTL.
-///
-/// A leader that runs 0.1.0 does not report its time, and this node's estimate may be seconds ahead of it.
-#[inline]
-fn due_ms(cx: &Context) -> u64 {
-    if cx.store.level() == FeatureLevel::BASE && cx.raft.leader().is_some_and(|id| cx.peers.is_legacy(id)) {
-        return cx.store.time_ms();
-    }
-    cx.time_ms()
-}
-
-/// Whether the state shows any such key. Nothing expires in a fenced shard, which rejects reads of keys.
+/// Whether the state shows a key whose deadline has passed. No read may find it: a write that follows the read would
+/// not, and could create it again without its TTL. Nothing expires in a fenced shard, which rejects reads of keys.
 #[inline]
 pub(super) fn has_overdue(cx: &Context) -> bool {
-    cx.store.has_overdue(due_ms(cx)) && !cx.store.is_fenced()
+    cx.store.has_overdue(cx.time_ms()) && !cx.store.is_fenced()
 }
 
 /// Whether the log cannot decide soon, because there is no leader or a disk has stalled.
@@ -60,21 +46,6 @@ fn must_wait(cx: &Context, read: &Read, due_ms: u64) -> bool {
     }
 }
 
-/// Whether the read would find elements that were reserved by the entries up to this index.
-fn finds_reserved(cx: &Context, read: &Read, index: u64) -> bool {
-    let reservations = cx.store.waiters().reservations();
-    match &read.kind {
-        ReadKind::Read(query, db, _) | ReadKind::Query(query, db)
-            if !read.is_stale && !reservations.is_empty() =>
-        {
-            let targets = query.scope().keys().map(|key| Target::Key(*db, key, Extent::Any));
-            let mut oldest = reservations.on(targets).filter_map(|mut queue| queue.next());
-            oldest.any(|id| id.index <= index)
-        }
-        _ => false,
-    }
-}
-
 /// The caller bounds them by `max_pending`.
 #[derive(Debug, Default)]
 pub(super) struct HeldReads {
@@ -84,8 +55,6 @@ pub(super) struct HeldReads {
     connections: BTreeSet<u32>,
     /// The applied index at which all were last examined, and whether the log was stuck.
     examined_at: Option<(u64, bool)>,
-    /// When the first read stops waiting for reserved elements.
-    examine_at: Option<Ticks>,
     /// No read times out before this.
     deadline: Option<Ticks>,
 }
@@ -98,8 +67,6 @@ struct Held {
     due_ms: u64,
     /// Whether it is a script that has had its run.
     is_tried: bool,
-    /// It waits for the reservations up to this index, until that time.
-    reserved: (u64, Ticks),
 }
 
 impl HeldReads {
@@ -110,7 +77,7 @@ impl HeldReads {
     /// Whether reads must pass through [`HeldReads::admit`].
     #[inline]
     pub(super) fn may_hold(&self, cx: &Context) -> bool {
-        !self.is_idle() || has_overdue(cx) || !cx.store.waiters().reservations().is_empty()
+        !self.is_idle() || has_overdue(cx)
     }
 
     /// Whether [`HeldReads::release`] has nothing to do.
@@ -123,11 +90,6 @@ impl HeldReads {
         self.deadline
     }
 
-    /// When [`HeldReads::release`] is needed even if no entry is applied.
-    pub(super) fn examine_at(&self) -> Option<Ticks> {
-        self.examine_at
-    }
-
     fn is_behind_another(&self, read: &Read) -> bool {
         read.follows_reads && self.connections.contains(&read.connection)
     }
@@ -135,15 +97,13 @@ impl HeldReads {
     /// Returns the read if it may be served now, and keeps it otherwise.
     #[cold]
     pub(super) fn admit(&mut self, cx: &Context, read: Read, deadline: Ticks) -> Option<Read> {
-        let (is_first, due_ms, index) = (!self.is_behind_another(&read), due_ms(cx), cx.store.applied());
-        let until = finds_reserved(cx, &read, index).then(|| cx.now.ticks.after(cx.precedence_ms()));
-        if is_first && until.is_none() && !must_wait(cx, &read, due_ms) {
+        let (is_first, due_ms) = (!self.is_behind_another(&read), cx.time_ms());
+        if is_first && !must_wait(cx, &read, due_ms) {
             return Some(read);
         }
         if is_first && matches!(read.kind, ReadKind::Script(_)) {
             self.examined_at = None;
         }
-        self.examine_at = self.examine_at.or(until);
         self.deadline = Some(self.deadline.map_or(deadline, |first| first.min(deadline)));
         self.connections.insert(read.connection);
         let at = self
@@ -156,7 +116,6 @@ impl HeldReads {
                 deadline,
                 due_ms,
                 is_tried: false,
-                reserved: (index, until.unwrap_or_default()),
             },
         );
         None
@@ -172,16 +131,14 @@ impl HeldReads {
     ) -> Vec<Read> {
         let mut ready = Vec::new();
         let state = (cx.store.applied(), is_log_stuck(cx));
-        let is_due = self.examine_at.is_some_and(|at| at <= cx.now.ticks);
-        if self.examined_at.replace(state) == Some(state) && !is_due {
+        if self.examined_at.replace(state) == Some(state) {
             return ready;
         }
         self.connections.clear();
         for mut held in std::mem::take(&mut self.reads) {
             if !self.is_behind_another(&held.read) {
-                let (due_ms, (index, until)) = (held.due_ms, held.reserved);
-                let awaits_waiters = cx.now.ticks < until && finds_reserved(cx, &held.read, index);
-                if !awaits_waiters && !must_wait(cx, &held.read, due_ms) {
+                let due_ms = held.due_ms;
+                if !must_wait(cx, &held.read, due_ms) {
                     ready.push(held.read);
                     continue;
                 }
@@ -196,8 +153,6 @@ impl HeldReads {
             self.connections.insert(held.read.connection);
             self.reads.push_back(held);
         }
-        let ends = self.reads.iter().map(|held| held.reserved.1);
-        self.examine_at = ends.filter(|until| cx.now.ticks < *until).min();
         self.deadline = self.reads.iter().map(|held| held.deadline).min();
         ready
     }

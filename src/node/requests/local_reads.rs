@@ -16,7 +16,7 @@ const CHECKED_MAX_BYTES: usize = 32 << 10;
 /// Why a read must ask a quorum.
 #[derive(Clone, Copy, Debug)]
 enum Fallback {
-    /// The feature level is below 7, or this node or the leader is not configured for leases.
+    /// This node or the leader is not configured for leases.
     Disabled,
     /// This node's round trip to the leader is too long.
     Distant,

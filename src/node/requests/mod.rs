@@ -23,6 +23,6 @@ pub use router::Router;
 pub use tracked::TrackedRequests;
 pub use transfers::Transfers;
 pub use writes::{
-    DirectWrites, Header, InboundStreams, OwnWrites, ParkedWrites, Proposal, Proposer, StreamRequest,
-    StreamResponse, WriteKind,
+    Header, InboundStreams, OwnWrites, ParkedWrites, Proposal, Proposer, StreamRequest, StreamResponse,
+    WriteKind,
 };

@@ -1,4 +1,4 @@
-//! Pending writes: proposed here, forwarded to the leader, or parked until there is one.
+//! Pending requests for the leader: proposed here, forwarded to the leader, or parked until there is one.
 //!
 //! Each write gets exactly one reply, whose claim depends on its state. A parked write was never proposed; a proposed
 //! one may be committed until another entry is known to have replaced it.
@@ -7,12 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-pub use crate::base::limits::PARKED_MAX_BYTES;
-use crate::node::api::Stamp;
-use crate::node::context::{Local, Origin, PeerRequest, is_write};
+use crate::node::context::{Local, Origin};
 use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
-/// A write that was not proposed yet.
+/// A request that waits for a leader.
 #[derive(Debug)]
 pub struct Parked<C> {
     /// Its position among this node's requests.
@@ -34,7 +32,7 @@ impl<C> Parked<C> {
     }
 }
 
-/// A write that was forwarded to the leader.
+/// A request that was forwarded to the leader.
 #[derive(Debug)]
 pub struct Forwarded {
     /// The leader and its term.
@@ -44,10 +42,9 @@ pub struct Forwarded {
     /// Kept for a retry, in case it certainly had no effect.
     pub request: Bytes,
     pub local: Local,
-    pub since: Stamp,
 }
 
-/// All pending writes. The caller bounds them by `max_pending` and [`has_capacity`](PendingWrites::has_capacity).
+/// The caller bounds them by `max_pending`.
 #[derive(Debug)]
 pub struct PendingWrites<C> {
     /// Sorted by index and term, because a later leader may propose another entry at the same index. Changes occur at
@@ -57,8 +54,6 @@ pub struct PendingWrites<C> {
     forwarded: BTreeMap<u64, Forwarded>,
     /// By sequence.
     parked: BTreeMap<u64, Parked<C>>,
-    /// Counted here because parked writes outlive their connection and its buffer budget.
-    parked_bytes: usize,
     /// The deadlines of parked requests, which need not be in sequence order.
     parked_until: BTreeSet<(Ticks, u64)>,
     /// Sorted. Completed requests are skipped when they reach the front.
@@ -101,7 +96,6 @@ impl<C> Default for PendingWrites<C> {
             proposed: VecDeque::new(),
             forwarded: BTreeMap::new(),
             parked: BTreeMap::new(),
-            parked_bytes: 0,
             parked_until: BTreeSet::new(),
             deadlines: VecDeque::new(),
         }
@@ -118,31 +112,8 @@ impl<C> PendingWrites<C> {
     }
 
     /// The earliest deadline of a parked request.
-    pub fn first_parked_deadline(&self) -> Option<Ticks> {
+    fn first_parked_deadline(&self) -> Option<Ticks> {
         self.parked_until.first().map(|(deadline, _)| *deadline)
-    }
-
-    /// Whether a client of this node waits for a write.
-    pub fn has_local_write(&self) -> bool {
-        let parked = self.parked.values().filter(|parked| is_write(&parked.request));
-        let proposed = self.proposed.iter().map(|(_, origin)| origin);
-        let mut origins = proposed.chain(parked.map(|parked| &parked.origin));
-        self.first_forwarded_write().is_some() || origins.any(|origin| matches!(origin, Origin::Local(_)))
-    }
-
-    /// Whether a write other than the kill of a script is forwarded or parked.
-    #[cold]
-    pub fn has_write_besides_kills(&self) -> bool {
-        let forwarded = self.forwarded.values().map(|forwarded| &forwarded.request);
-        let mut requests = forwarded.chain(self.parked.values().map(|parked| &parked.request));
-        requests.any(|request| match PeerRequest::decode(request) {
-            Ok(PeerRequest::Write(write)) => !write.mutation().kills_script(),
-            _ => false,
-        })
-    }
-
-    pub fn has_capacity(&self) -> bool {
-        self.parked_bytes < PARKED_MAX_BYTES
     }
 
     /// The write was appended to the log as this entry.
@@ -208,16 +179,8 @@ impl<C> PendingWrites<C> {
         self.forwarded.values().any(|forwarded| forwarded.to == id)
     }
 
-    /// The oldest forwarded write. Membership changes, which may take a minute, are not ordered with writes.
-    pub fn first_forwarded_write(&self) -> Option<&Forwarded> {
-        self.forwarded
-            .values()
-            .find(|forwarded| is_write(&forwarded.request))
-    }
-
     pub fn park(&mut self, parked: Parked<C>) {
         self.parked_until.insert((parked.deadline, parked.sequence));
-        self.parked_bytes += parked.request.len();
         self.parked.insert(parked.sequence, parked);
     }
 
@@ -291,10 +254,9 @@ impl<C> PendingWrites<C> {
         self.forwarded.remove(&sequence)
     }
 
-    /// The writes that are parked, in order.
+    /// The requests that are parked, in order.
     pub fn take_parked(&mut self) -> impl Iterator<Item = Parked<C>> + use<C> {
         self.parked_until.clear();
-        self.parked_bytes = 0;
         std::mem::take(&mut self.parked).into_values()
     }
 
@@ -309,7 +271,6 @@ impl<C> PendingWrites<C> {
         {
             self.parked_until.pop_first();
             let parked = self.parked.remove(&sequence)?;
-            self.parked_bytes -= parked.request.len();
             return Some(Overdue::Parked(parked));
         }
         self.drop_completed();

@@ -82,8 +82,10 @@ impl Reads {
             .chain(self.held.deadline())
             .min();
         let timeout = timeout.map(|at| cx.postponed(at));
-        let others = [self.freshness.deadline(cx.gaps_ms()), self.held.examine_at()];
-        timeout.into_iter().chain(others.into_iter().flatten()).min()
+        timeout
+            .into_iter()
+            .chain(self.freshness.deadline(cx.gaps_ms()))
+            .min()
     }
 
     pub fn feeds(&self) -> &Feeds {
@@ -224,7 +226,11 @@ impl Reads {
         self.inline.begin_iteration(cx.own_allocation_bytes());
         self.freshness.on_applied(Index(cx.store.applied()), cx.now.ticks);
         let deadline = self.queue.oldest_deadline();
-        let served_upto = if cx.is_below_floor() { 0 } else { cx.store.applied() };
+        let served_upto = if cx.is_below_floor() {
+            0
+        } else {
+            cx.store.applied()
+        };
         let mut reads = self.queue.take_ready(Index(served_upto), writes);
         if let Some(deadline) = deadline.filter(|_| self.held.may_hold(cx)) {
             let admit = |read| self.held.admit(cx, read, deadline);

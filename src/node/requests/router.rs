@@ -1,23 +1,20 @@
 //! Routes a request for the leader: executed here, forwarded, or parked while there is no leader.
 //!
-//! A write is retried only if it certainly had no effect. Otherwise a leader change could apply it twice. From feature
-//! level 2 on, writes travel in streams instead (see `writes`), and only their calls wait here, on the leader.
+//! A request is retried only if it certainly had no effect. Writes travel in streams instead (see `writes`), and only
+//! their calls wait here, on the leader.
 
 use bytes::Bytes;
 
 use super::errors::{
-    NOT_LEADER, covered_by_snapshot, never_sent, not_leader, removed, too_many_parked, unknown,
-    unknown_outcome,
+    NOT_LEADER, covered_by_snapshot, never_sent, not_leader, removed, unknown, unknown_outcome,
 };
 use super::pending::{Forwarded, Overdue, Parked, PendingWrites};
 use crate::kv::{self, Code, Reply};
-use crate::node::api::{Stage, Stages};
-use crate::node::cluster::{Forward, readable_by};
-use crate::node::context::{Context, Host, Origin, PeerRequest, is_write};
+use crate::node::context::{Context, Host, Origin, PeerRequest};
 use crate::raft::{EntryId, NodeId, Term, Ticks};
 use crate::transport::CallError;
 
-/// How long a parked write waits before it is tried again with the same leader.
+/// How long a parked request waits before it is tried again with the same leader.
 pub const RETRY_MS: u64 = 20;
 
 /// How long a leader may still reply after another one is known.
@@ -59,14 +56,6 @@ impl<C> Router<C> {
             .min()
     }
 
-    /// When the oldest write that is forwarded outside a stream arrived.
-    pub fn first_sent_at(&self, cx: &Context) -> Option<Ticks> {
-        let first = self.pending.first_forwarded_write()?;
-        Some(Ticks(
-            first.deadline.0.saturating_sub(cx.options.request_timeout_ms),
-        ))
-    }
-
     pub fn retry_at(&mut self, at: Ticks) {
         self.retry_parked_at = at;
     }
@@ -99,19 +88,6 @@ impl<C> Router<C> {
         self.pending.first_proposed_deadline()
     }
 
-    /// Whether a new request must wait for earlier ones, so that a connection's writes keep their order.
-    #[inline]
-    pub fn has_backlog(&self, cx: &Context) -> bool {
-        self.pending.has_parked() || self.awaits_former_leader(cx)
-    }
-
-    /// Whether a former leader may still return a write, which then goes first. Lasts at most [`GRACE_MS`].
-    fn awaits_former_leader(&self, cx: &Context) -> bool {
-        let first = self.pending.first_forwarded_write();
-        let now = cx.leader_in_term();
-        first.is_some_and(|first| now.is_some_and(|now| now != (first.term, first.to)))
-    }
-
     /// Forwards a new request, or parks it until there is a leader.
     #[must_use]
     pub fn route(
@@ -122,12 +98,8 @@ impl<C> Router<C> {
         origin: Origin<C>,
         host: &mut impl Host<CallId = C>,
     ) -> Option<Parked<C>> {
-        if !self.pending.has_capacity() && is_write(&request) {
-            origin.reply(too_many_parked(), host);
-            return None;
-        }
         let parked = Parked::new(cx.next_sequence(), deadline, request, origin);
-        if self.has_backlog(cx) {
+        if self.pending.has_parked() {
             self.park(cx, parked);
             return None;
         }
@@ -144,10 +116,6 @@ impl<C> Router<C> {
             return None;
         }
         self.retry_parked_at = cx.now.ticks.after(RETRY_MS);
-        // A forwarded write is older than the last parked one. It may be returned, and then goes first.
-        if self.pending.first_forwarded_write().is_some() {
-            return None;
-        }
         self.tried_leader = leader;
         Some(self.pending.take_parked())
     }
@@ -177,7 +145,7 @@ impl<C> Router<C> {
         let is_remote = matches!(parked.origin, Origin::Remote(_));
         match cx.raft.leader() {
             Some(leader) if leader != cx.raft.id() => self.forward(cx, leader, parked, host),
-            Some(_) if !cx.holds_request(is_write(&parked.request)) => return Some(parked),
+            Some(_) if !cx.holds_requests() => return Some(parked),
             _ if is_remote && (cx.raft.is_removed() || cx.is_retiring()) => {
                 parked.origin.reply(not_leader(), host);
             }
@@ -193,21 +161,14 @@ impl<C> Router<C> {
             // A request is forwarded only once. The node that sent it retries.
             return parked.origin.reply(not_leader(), host);
         };
-        let readable = match readable_by(cx, to, &parked.request) {
-            Ok(Forward::Unchanged) => Some(parked.request.clone()),
-            Ok(Forward::Lowered(request)) => Some(request),
-            Ok(Forward::Wait) => None,
-            Err(error) => return local.reply(error),
-        };
         let latest = deadline.after(cx.delay_max_ms());
-        if readable.is_some_and(|request| host.call(to, term, sequence, request, latest)) {
+        if host.call(to, term, sequence, parked.request.clone(), latest) {
             let forwarded = Forwarded {
                 to,
                 term,
                 deadline,
                 request: parked.request,
                 local,
-                since: cx.now.at,
             };
             self.pending.forwarded(sequence, forwarded);
         } else {
@@ -217,7 +178,7 @@ impl<C> Router<C> {
     }
 
     /// After a leader change, gives the former leader, which may hang, only a short time to reply. One that transferred
-    /// leadership replies immediately, so its writes are unaffected. Returns whether there is a new leader.
+    /// leadership replies immediately, so its requests are unaffected. Returns whether there is a new leader.
     pub fn notice_leader_change(&mut self, cx: &Context) -> bool {
         let leader = cx.leader_in_term();
         if let Some((_, id)) = leader
@@ -248,39 +209,25 @@ impl<C> Router<C> {
     }
 
     /// Handles the leader's reply to a forwarded request, or the reason why there is none.
-    pub fn on_response(
-        &mut self,
-        cx: &Context,
-        stages: &Stages,
-        sequence: u64,
-        result: Result<Bytes, CallError>,
-    ) {
+    pub fn on_response(&mut self, cx: &Context, sequence: u64, result: Result<Bytes, CallError>) {
         let Some(call) = self.pending.take_forwarded(sequence) else {
             return;
         };
-        let is_done = result.is_ok() && is_write(&call.request);
         let reply = match result.map(kv::decode_reply) {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot decode the leader's reply");
                 Reply::error(
                     Code::UnknownResult,
-                    "cannot decode the leader's reply; the write may have been done",
+                    "cannot decode the leader's reply; the request may have been done",
                 )
             }
             Err(CallError::NotSent | CallError::DeadlineExceeded { written: false }) => not_leader(),
-            Err(_) if !is_write(&call.request) => unknown_outcome(),
-            Err(CallError::Lost | CallError::DeadlineExceeded { written: true }) => Reply::error(
-                Code::UnknownResult,
-                "the connection to the leader was lost before its reply arrived; the write may have been done",
-            ),
+            Err(CallError::Lost | CallError::DeadlineExceeded { written: true }) => unknown_outcome(),
         };
         if matches!(&reply, Reply::Error(error) if error.code == Code::TryAgain && error.text == NOT_LEADER) {
             let origin = Origin::Local(call.local);
             self.park(cx, Parked::new(sequence, call.deadline, call.request, origin));
-        } else if is_done {
-            stages.record_n(Stage::Forward, call.since, cx.now.at, 1);
-            call.local.reply_at(reply, cx.now.at);
         } else {
             call.local.reply(reply);
         }
@@ -305,12 +252,7 @@ fn fail<C>(cx: &Context, overdue: Overdue<C>, host: &mut impl Host<CallId = C>) 
         Overdue::Proposed(origin) => origin.reply(unknown(), host),
         Overdue::Forwarded(sequence, forwarded) => {
             host.cancel(sequence);
-            let reply = if is_write(&forwarded.request) {
-                unknown()
-            } else {
-                unknown_outcome()
-            };
-            forwarded.local.reply(reply);
+            forwarded.local.reply(unknown_outcome());
         }
         Overdue::Parked(parked) => parked.origin.reply(never_sent(cx), host),
     }

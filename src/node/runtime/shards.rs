@@ -378,8 +378,7 @@ impl Links {
         if expected.is_some_and(|expected| expected != id) {
             return Err(io::Error::other("the address has passed to another shard"));
         }
-        let may_poll = self.node.directory().map().may_poll(&identity);
-        may_poll.then_some(id).ok_or_else(not_a_member)
+        Ok(id)
     }
 
     async fn exchange(&self, link: &mut ShardLink, poll: ShardPoll) -> io::Result<ShardPoll> {

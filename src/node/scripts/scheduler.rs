@@ -177,12 +177,7 @@ impl Scripts {
 
     /// Returns the state that a script would see, and the timer for [`Self::run_slice`] or [`Self::start_job`]. Returns
     /// `None` if that state is not built yet, or this iteration's slice is used.
-    pub fn prepare(
-        &mut self,
-        cx: &Context,
-        services: &Services,
-        host: &mut impl Host,
-    ) -> Option<(&Store, Timer)> {
+    pub fn prepare(&mut self, cx: &Context, services: &Services, host: &mut impl Host) -> Option<Timer> {
         if !self.usage.is_below(1) {
             return None;
         }
@@ -193,7 +188,7 @@ impl Scripts {
             self.usage.add(&timer);
             timer = services.timer(cx, cx.time_ms(), host);
         }
-        Some((store?, timer))
+        store.map(|_| timer)
     }
 
     /// Runs a write on the event loop. Returns `None` if it needs the worker. With `may_skip`, a script that is

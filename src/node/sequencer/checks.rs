@@ -1,11 +1,10 @@
 //! Checks the first write against every reason to wait, and then runs its scripts. An `Err` is such a reason.
 
 use super::hold::Candidate;
-use super::precedence::{Precedence, Reserved};
 use super::renames::Renames;
 use super::watches::Watches;
 use super::{Decision, Parts, busy};
-use crate::kv::{Evaluation, Reply, Target, Write};
+use crate::kv::{Evaluation, Reply, Write};
 use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::feeds::Audience;
 use crate::node::requests::awaits_memory;
@@ -14,7 +13,6 @@ use crate::wire::member::WriteDelay;
 
 #[derive(Debug, Default)]
 pub struct Checks {
-    pub precedence: Precedence,
     pub renames: Renames,
     pub watches: Watches,
     /// Of the scripts that change nothing, whose replies the pacing of the log does not see.
@@ -29,7 +27,7 @@ impl Checks {
         parts: &mut Parts,
         host: &mut impl Host,
     ) -> Result<Decision, WriteDelay> {
-        let (cx, write) = (parts.cx, &first.proposal.write);
+        let write = &first.proposal.write;
         if write.mutation().needs_evaluation() {
             return self.evaluate(first, parts, host);
         }
@@ -37,11 +35,6 @@ impl Checks {
             return Ok(Decision::Reply(error));
         }
         count_freed_memory(write, parts, host)?;
-        if parts.registrar.concerns(cx, write) {
-            let store = parts.scripts.end_of_log(cx, parts.services, host);
-            let reserved = Reserved::of(store.ok_or(WriteDelay::Speculation)?, cx);
-            self.precedence.check(cx, &reserved, write.targets(), first)?;
-        }
         Ok(Decision::Append)
     }
 
@@ -83,7 +76,6 @@ impl Checks {
         }
         first.wait_if(cx, WriteDelay::Eviction, admission.awaits_eviction(cx, proposal))?;
         first.wait_if(cx, WriteDelay::LargeWrite, awaits_memory(cx, proposal))?;
-        first.wait_if(cx, WriteDelay::ReservedElement, self.precedence.holds(cx))?;
         Ok(None)
     }
 
@@ -127,7 +119,7 @@ impl Checks {
         host: &mut impl Host,
     ) -> Result<Run, WriteDelay> {
         let (cx, services, scripts) = (parts.cx, parts.services, &mut *parts.scripts);
-        let (store, mut timer) = scripts
+        let mut timer = scripts
             .prepare(cx, services, host)
             .ok_or(WriteDelay::Speculation)?;
         timer.audience = match first.proposal.proposer.tag() {
@@ -135,20 +127,12 @@ impl Checks {
             Some(tag) => Audience::Sender(tag.sender),
             None => Audience::Own,
         };
-        let reserved = Reserved::of(store, cx);
         if scripts.has_started() {
-            // Its keys are unknown, so it waits for the waiters of all.
-            self.precedence.check(cx, &reserved, [Target::All], first)?;
             scripts.start_job(cx, first.proposal, timer, services, host);
             return Err(WriteDelay::Script);
         }
         let may_skip = has_time(cx, first, cx.timely_ms());
         let run = scripts.run_slice(cx, &first.proposal.write, may_skip, timer, services, host);
-        if let Some(Run::Evaluated(Evaluation::Entry(effects), _)) = &run {
-            self.precedence
-                .check(cx, &reserved, effects.targets(), first)
-                .inspect_err(|_| scripts.discard_unlogged(cx, host))?;
-        }
         run.ok_or(WriteDelay::Script)
     }
 }

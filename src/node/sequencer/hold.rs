@@ -5,14 +5,13 @@
 //! | `Eviction` | The write's timeout, less half of the request timeout | `BUSY` unless the write fits |
 //! | `LargeWrite` | A quarter of the request timeout | `BUSY` unless the write fits |
 //! | `Replies` | A quarter of the request timeout | The script runs; `BUSY` if its reply is large |
-//! | `ReservedElement` | Half of the election timeout | The write overtakes the waiter |
 //! | Any | Until the write's deadline | `BUSY` |
 //!
 //! A bound counts the time for which its reason has held the queue since the write arrived, whichever write was first.
 //! So a write that has waited behind a script still gets its eviction, and the bounds of several writes do not add up.
 
 use crate::node::context::Context;
-use crate::node::requests::{Proposal, Proposer};
+use crate::node::requests::Proposal;
 use crate::raft::Ticks;
 use crate::wire::member::WriteDelay;
 
@@ -152,14 +151,11 @@ impl<C> Candidate<'_, C> {
     pub fn may_wait(&self, cx: &Context, reason: WriteDelay) -> bool {
         let (proposal, timeout_ms) = (self.proposal, cx.options.request_timeout_ms);
         let bound_ms = match reason {
-            // At feature level 1, only the router keeps a waiting write in order across a change of leader.
-            WriteDelay::LargeWrite if matches!(proposal.proposer, Proposer::Direct(_)) => 0,
             WriteDelay::Eviction => proposal
                 .deadline
                 .since(proposal.received_at)
                 .saturating_sub(timeout_ms / 2),
             WriteDelay::LargeWrite | WriteDelay::Replies => cx.timely_ms(),
-            WriteDelay::ReservedElement => cx.precedence_ms(),
             _ => u64::MAX,
         };
         self.waited_ms(reason) < bound_ms

@@ -15,15 +15,14 @@
 
 mod checks;
 mod hold;
-mod precedence;
 mod renames;
 mod watches;
 
-use crate::kv::{Code, OfferId, Reply, Write};
-use crate::node::cluster::lower;
-use crate::node::context::{Context, Host, Origin};
+use crate::kv::{Code, Reply, Write};
+use crate::node::cluster::check_level;
+use crate::node::context::{Context, Host};
 use crate::node::feeds::Feeds;
-use crate::node::requests::{Admission, ParkedWrites, Proposal, Proposer, Registrar};
+use crate::node::requests::{Admission, ParkedWrites, Proposal};
 use crate::node::scripts::{Run, Scripts, Services};
 use crate::raft::{EntryId, Ticks};
 use crate::wire::member::WriteDelay;
@@ -56,7 +55,6 @@ pub struct Parts<'a> {
     pub cx: &'a Context,
     pub admission: &'a mut Admission,
     pub feeds: &'a Feeds,
-    pub registrar: &'a Registrar,
     pub scripts: &'a mut Scripts,
     pub services: &'a Services,
 }
@@ -94,12 +92,6 @@ impl<C> Sequencer<C> {
     /// The size of the writes in the queue.
     pub fn bytes(&self) -> usize {
         self.queue.bytes()
-    }
-
-    /// Whether a client of this node waits for a write that it sent at feature level 1.
-    pub fn has_direct_write(&self) -> bool {
-        let mut proposers = self.queue.iter().map(|queued| &queued.proposal.proposer);
-        proposers.any(|proposer| matches!(proposer, Proposer::Direct(Origin::Local(_))))
     }
 
     /// The arrival of the first write.
@@ -143,7 +135,7 @@ impl<C> Sequencer<C> {
     ) -> Option<Decision> {
         if proposal.write.mutation().needs_evaluation() {
             let first = self.queue.front().map(AsRef::as_ref);
-            let error = lower(parts.cx, &proposal.write, parts.cx.log_level()).err();
+            let error = check_level(parts.cx, &proposal.write, parts.cx.log_level()).err();
             if let Some(reply) = error.or_else(|| parts.scripts.control(parts.cx, &proposal.write, first)) {
                 return Some(Decision::Reply(reply));
             }
@@ -192,7 +184,6 @@ impl<C> Sequencer<C> {
     /// Removes the first write, and interrupts its script.
     pub fn pop(&mut self, scripts: &mut Scripts) -> Option<Proposal<C>> {
         scripts.reset();
-        self.checks.precedence.clear();
         self.queue.pop_front().map(|first| first.proposal)
     }
 
@@ -237,11 +228,6 @@ impl<C> Sequencer<C> {
             .candidate(proposal, arrival, false)
             .may_wait(cx, WriteDelay::Eviction);
         may_wait.then_some(proposal)
-    }
-
-    /// See [`Precedence::take_own`].
-    pub fn take_own_reservations(&mut self, cx: &Context) -> Vec<OfferId> {
-        self.checks.precedence.take_own(cx)
     }
 
     /// Whether the first write needs only the next iteration's slice.

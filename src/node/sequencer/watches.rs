@@ -4,7 +4,7 @@
 //! write that was acknowledged before the transaction arrived, unless there is a newer leader. In that case the entry
 //! cannot commit, and the sender resends the write with its marks. So the check needs neither a quorum nor a clock.
 //!
-//! From feature level 7, this saves the read that `EXEC` would otherwise need before it.
+//! This saves the read that `EXEC` would otherwise need before it.
 
 use std::sync::Arc;
 

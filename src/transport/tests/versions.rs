@@ -1,4 +1,4 @@
-//! Releases, reports and feature levels, between current nodes and with a peer that behaves like release 0.1.0.
+//! Releases, reports and feature levels, between current nodes and with those of earlier releases.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn the_release_precedes_the_connection_and_reports_travel_both_ways() {
     run(async {
         let mut b = Node::start(options(2), &[]).await;
         let mut a = Node::start(options(1), &[(2, &b.address)]).await;
-        let (peer, release) = (NodeId(2), Some(Release::current()));
+        let (peer, release) = (NodeId(2), Release::current());
         assert_eq!(notice(&mut a).await, Notice::Release { peer, release });
         assert!(matches!(
             notice(&mut a).await,
@@ -42,21 +42,20 @@ fn the_release_precedes_the_connection_and_reports_travel_both_ways() {
 }
 
 #[test]
-fn an_old_peer_gets_no_reports_and_is_rejected_once_the_level_rises() {
+fn the_previous_release_is_rejected_once_the_level_rises() {
     run(async {
         let (listener, address) = listener().await;
         let mut node = Node::start(options(1), &[(2, &address)]).await;
-        let mut dialed = Fake::accept_speaking(2, &listener, 1_000_000).await;
+        let mut dialed = Fake::accept(&listener, 1_000_000).await;
         let mut inbound = Fake::welcome_at(&node.address, 2).await;
         let peer = NodeId(2);
-        assert_eq!(notice(&mut node).await, Notice::Release { peer, release: None });
-        assert!(!node.transport.report(peer, Report::default()));
+        node.connected().await;
 
-        node.transport.require_level(2);
+        node.transport.require_level(FeatureLevel::LATEST.0);
         assert_eq!((dialed.recv().await, inbound.recv().await), (None, None));
         let reason = rejected_by(&node, hello(2, 1)).await.unwrap();
-        assert!(reason.ends_with("feature level 2: upgrade node 2"), "{reason}");
-        let _redialed = Fake::accept_speaking(2, &listener, 1_000_000).await;
+        assert!(reason.ends_with("feature level 9: upgrade node 2"), "{reason}");
+        let _redialed = Fake::accept(&listener, 1_000_000).await;
         let refused = Event::Refused {
             peer,
             refusal: Refusal::ByUs(reason),
@@ -70,22 +69,48 @@ fn an_old_peer_gets_no_reports_and_is_rejected_once_the_level_rises() {
 }
 
 #[test]
-fn a_hello_without_a_release_gets_version_2_and_a_frame_sent_with_it_is_read() {
+fn a_release_below_the_floor_is_told_both_ways_up() {
     run(async {
         let node = Node::start(options(1), &[]).await;
-        let hello = Hello {
-            version_max: VERSION_MAX,
+        let (mut oldest, version_max) = (BytesMut::new(), 2);
+        let frame = Frame::Hello(Hello {
+            version_max,
             ..hello(2, 1)
-        };
-        let mut bytes = BytesMut::new();
-        encode(0, &Frame::Hello(hello), usize::MAX, &mut bytes).unwrap();
-        encode(9, &Frame::Ping, usize::MAX, &mut bytes).unwrap();
+        });
+        crate::wire::peer::encode(0, &frame, usize::MAX, &mut oldest).unwrap();
+        let newest = encoded_by(Release::new("0.1.6", 7), 0, Frame::Hello(hello(2, 1)));
+        for (version, bytes) in [("0.1.0", oldest), ("0.1.6", newest)] {
+            let mut fake = Fake::new(TcpStream::connect(&node.address).await.unwrap());
+            fake.stream.write_all(&bytes).await.unwrap();
+            let Some((
+                0,
+                Frame::Refused {
+                    reason,
+                    is_stranger: false,
+                },
+            )) = fake.recv().await
+            else {
+                panic!("{version} is admitted")
+            };
+            for part in [
+                &format!("node 2 runs raftline {version}"),
+                "stop all nodes",
+                "to 0.1.7 first",
+            ] {
+                assert!(reason.contains(part), "{reason}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_frame_that_is_sent_with_the_hello_is_read() {
+    run(async {
+        let node = Node::start(options(1), &[]).await;
+        let bytes = [encoded(0, Frame::Hello(hello(2, 1))), encoded(9, Frame::Ping)].concat();
         let mut fake = Fake::new(TcpStream::connect(&node.address).await.unwrap());
         fake.stream.write_all(&bytes).await.unwrap();
-        assert!(matches!(
-            fake.recv().await,
-            Some((0, Frame::Welcome(Welcome { version: 2, .. })))
-        ));
+        assert!(matches!(fake.recv().await, Some((0, Frame::Welcome(_)))));
         assert_eq!(fake.recv().await, Some((9, Frame::Pong)));
     });
 }

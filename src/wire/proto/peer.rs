@@ -571,6 +571,9 @@ pub struct ShardHello {
     pub cluster_name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub peer_address: ::prost::alloc::string::String,
+    /// Absent up to release 0.1.7.
+    #[prost(message, optional, tag = "3")]
+    pub release: ::core::option::Option<Release>,
 }
 /// A poll on a link between shards, or its response.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -237,8 +237,6 @@ pub struct Clients {
     pub long_one_in: u64,
     /// Whether clients also use a pair of keys: see [`PAIR`].
     pub have_pair: bool,
-    /// Whether some node has reached feature level 2.
-    pub has_level_2: bool,
     /// From then on, one register operation in this many is a script; 0 is none.
     scripts_one_in: u64,
     /// Whether clients avoid requesting leadership transfers.
@@ -281,7 +279,6 @@ impl Clients {
             },
             long_one_in: if theme == Theme::Disks { 2 } else { 8 },
             have_pair: false,
-            has_level_2: false,
             scripts_one_in: [0, 2, 5][rng.below(3) as usize],
             spare_leader: false,
             only_use_data: false,
@@ -389,7 +386,7 @@ impl Clients {
     /// Many writes to client `n`'s own key, optionally with reads between them.
     fn any_stream(&mut self, n: usize, rng: &mut Rng) -> Vec<(Asked, Request)> {
         let (has_reads, has_ranges) = (rng.one_in(2), rng.one_in(2));
-        let has_scripts = self.has_level_2 && rng.one_in(self.scripts_one_in);
+        let has_scripts = rng.one_in(self.scripts_one_in);
         let (key, mut requests) = (format!("stream{n}"), Vec::new());
         for _ in 0..STREAM_LEN {
             self.values += 1;
@@ -452,7 +449,7 @@ impl Clients {
             key,
             action,
             once,
-            script: (self.has_level_2 && rng.one_in(self.scripts_one_in)).then(|| Form::any(rng)),
+            script: rng.one_in(self.scripts_one_in).then(|| Form::any(rng)),
             since,
         }
     }
@@ -669,8 +666,6 @@ fn judge(wish: &Wish, reply: &Reply) -> Outcome {
         (_, Reply::Error(error)) => match error.code {
             Code::UnknownResult => Outcome::Unknown,
             Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly | Code::Oom => Outcome::Failed,
-            // A deposed leader may not know that the level has risen.
-            Code::Err if wish.script.is_some() && error.text.contains("feature level") => Outcome::Failed,
             _ => panic!("fitting answers: {action:?} was answered {error}"),
         },
         (Action::Set(_), Reply::Ok) => Outcome::Done(None),

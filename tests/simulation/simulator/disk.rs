@@ -357,6 +357,16 @@ impl Disk {
         Ok((loaded, resume))
     }
 
+    /// Writes the log of an earlier process to an empty disk.
+    pub fn preload(&mut self, batch: &Batch, rng: &mut Rng) {
+        let (mut storage, _) = Storage::open(self.fs.clone(), &self.options, rng.next_u64()).unwrap();
+        storage.persist(batch).unwrap();
+        self.durable.hard_state = batch.hard_state.unwrap_or_default();
+        self.durable
+            .log
+            .extend(batch.entries.iter().map(|entry| entry.id));
+    }
+
     /// Reads the entries that a start has applied, and not kept in memory, from a copy of the disk.
     fn replayed_entries(&mut self, loaded: &Loaded<SimFs>) -> Vec<EntryId> {
         let count = loaded.store.applied() - loaded.recovered.snapshot.index.0;

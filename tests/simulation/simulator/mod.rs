@@ -31,12 +31,11 @@
 //! # Guarantees
 //!
 //! - **Requests are linearizable.** The three models. A read also reflects the commit index at its start. Not covered:
-//!   blocking commands at level 4; `SEQ` outside the register model.
+//!   `SEQ` outside the register model.
 //! - **Acknowledged writes are durable.** Each committed entry is on a majority of the disks, and each acknowledged
 //!   value is in the log. A queue's history ends with its final contents.
 //! - **A write on a surviving node is applied once.** Each value is in the log as often as its replies allow.
-//!   `UNKNOWNRESULT` comes only after the timeout, a stop, a removal or a snapshot. Not covered: the rule for
-//!   `UNKNOWNRESULT` at level 1.
+//!   `UNKNOWNRESULT` comes only after the timeout, a stop, a removal or a snapshot.
 //! - **Other errors mean no effect.** The models omit such requests, and their values are in no entry. By default, that
 //!   includes a request whose connection the node closes. Not covered: `LEASE GRANT`.
 //! - **Requests have deadlines.** The bounds of the three phases. At the end of each, no client waits for a key that

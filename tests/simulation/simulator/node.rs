@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use raftline::base::rng::Rng;
 use raftline::client;
+use raftline::kv::FeatureLevel;
 use raftline::node::{
     APPLY_WRITTEN_BYTES, Host, Joining, Loaded, MachineOptions, Now, ReadMode, Replica, Settings,
     SnapshotEvent, Stamp,
@@ -63,7 +64,7 @@ pub struct Setup {
     pub is_uneven: bool,
     /// The maximum drift of monotonic clocks, in parts per million. Only lease promises depend on it.
     pub drift_max_ppm: u64,
-    /// The `cluster.max_feature_level` of the nodes that are not held at level 1.
+    /// The `cluster.max_feature_level` of the nodes of [`Version::Current`].
     pub max_feature_level: Option<u32>,
     pub leases: Leases,
     /// The mode of a connection that has sent no `READ`. Only scenarios change it.
@@ -77,9 +78,9 @@ pub struct Setup {
 /// The release that a node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// Models 0.1.0: it stays at level 1, announces no release and exchanges no reports.
+    /// Models the previous release, whose highest level is the floor.
     Old,
-    /// With `cluster.max_feature_level = 1`.
+    /// With the floor as `cluster.max_feature_level`.
     Pinned,
     Current,
 }
@@ -350,7 +351,7 @@ impl Node {
             paused_until: 0,
             led_at: 0,
             version: Version::Current,
-            required_level: 1,
+            required_level: FeatureLevel::FLOOR.0,
             free_bytes_max: u64::MAX,
             priority: 0,
             entry_cost: None,
@@ -425,7 +426,7 @@ impl Node {
         inputs
             .done
             .extend([Done::FreeSpace(self.free_bytes_max), history]);
-        self.required_level = 1;
+        self.required_level = FeatureLevel::FLOOR.0;
         self.process = Some(Process {
             engine,
             effects: Effects::new(rng),
@@ -448,7 +449,7 @@ impl Node {
     fn settings(&self, setup: &Setup, frontend: &Frontend) -> Settings {
         let mut settings = Settings::default();
         settings.max_feature_level = (self.version != Version::Current)
-            .then_some(1)
+            .then_some(FeatureLevel::FLOOR.0)
             .or(setup.max_feature_level);
         // Most nodes take snapshots often, whatever the size of the state.
         settings.fixed_snapshot_interval = !self.id.is_multiple_of(3);

@@ -33,7 +33,7 @@
 //!   partitions.
 //! - **Disks.** Lost and torn unsynced writes, bit flips, slow or failed syncs, stalls, full disks, uneven free space.
 //! - **Clocks.** Drift, pauses, large jumps on a minority.
-//! - **Versions.** Mixed and pinned feature levels.
+//! - **Versions.** A pinned feature level, or a log of any old level and members of two releases.
 //! - **Nodes.** Crashes, power failures, graceful stops, replay at startup, entries that take time, priorities, wiped
 //!   or rolled-back data directories.
 //! - **Clients.** Giving up and closing, resending, sharing a connection, replies that arrive late or never.
@@ -49,7 +49,7 @@ use std::collections::btree_map::OccupiedEntry;
 use raftline::base::rng::Rng;
 use raftline::node::SnapshotEvent;
 use raftline::raft::{Envelope, Index, LeaseEnvelope, Message, NodeId, RoleName, Term};
-use raftline::transport::{CallError, Event as Peer, Members, Notice, Refusal, Release};
+use raftline::transport::{CallError, Event as Peer, Members, Notice, Refusal};
 
 use crate::simulator::checker::{self, Checker};
 use crate::simulator::clients::Clients;
@@ -57,7 +57,7 @@ use crate::simulator::disk::{Done, End, Job, Lane};
 use crate::simulator::elections::Elections;
 use crate::simulator::host::{CallId, Effect};
 use crate::simulator::network::{Body, Closed, Network, Packet};
-use crate::simulator::node::{self, Node, Setup, Version};
+use crate::simulator::node::{self, Node, Setup};
 use crate::simulator::proxy::Proxy;
 use crate::simulator::request::Request;
 use crate::simulator::request_log::RequestLog;
@@ -416,7 +416,6 @@ impl World {
         setup.max_pending = setup.max_pending.max(readiness.min_pending());
         let cache = Cache::new(seed, &mut setup);
         setup.chunk_bytes = setup.chunk_bytes.max(cache.min_chunk_bytes());
-        let has_level_3 = setup.max_feature_level != Some(2);
         let faults = theme.some_faults(&mut rng);
         let fault_pause_us = theme.pause_us(setup.election_timeout_ms, &mut rng);
         let list: BTreeMap<u64, Node> = (1..=nodes)
@@ -444,8 +443,8 @@ impl World {
             strict: None,
             readers: Readers::new(seed),
             jobs,
-            groups: Groups::new(seed, has_level_3),
-            histories: Histories::new(seed, has_level_3),
+            groups: Groups::new(seed),
+            histories: Histories::new(seed),
             fields: Fields::new(seed),
             cache,
             readiness,
@@ -787,6 +786,7 @@ impl World {
                     self.say(Mark::Message, |_| {
                         format!("node {id} passes its order {sequence} on to {to}")
                     });
+                    self.check_gate(id, &order);
                     self.call(id, to, (term, sequence, order), deadline);
                 }
                 Effect::Cancel(sequence) => self.network.cancel(id, sequence),
@@ -816,15 +816,12 @@ impl World {
                 }
                 Effect::Report(to, report) => {
                     let connection = self.network.dialed(id, to).or(self.network.dialed(to, id));
-                    if let Some(connection) = connection.filter(|_| self.exchange_reports(id, to)) {
+                    if let Some(connection) = connection {
                         self.dispatch(id, to, connection, Body::Report(report));
                     }
                 }
                 Effect::RequireLevel(level) => {
-                    self.node(id).required_level = level;
-                    for ((from, to), _) in self.network.partners(id) {
-                        self.upgrade_rejected(from, to);
-                    }
+                    self.require_level(id, level);
                 }
                 Effect::Join(action) => self.perform_join(id, action),
                 Effect::JoinResponse(number, profile) => {
@@ -1117,10 +1114,6 @@ impl World {
         self.input(to, input);
     }
 
-    fn exchange_reports(&self, a: u64, b: u64) -> bool {
-        [a, b].iter().all(|id| self.nodes[id].version != Version::Old)
-    }
-
     fn on_dial(&mut self, from: u64, boot: u64, to: u64) {
         self.upgrade_rejected(from, to);
         if !self.is_running(from, boot) {
@@ -1155,7 +1148,7 @@ impl World {
         self.network.connect(from, to, (boot, other), (own, theirs));
         self.say(Mark::Network, |_| format!("node {from} has connected to {to}"));
         let (peer, incarnation) = (NodeId(to), theirs.incarnation);
-        let release = self.exchange_reports(from, to).then(Release::current);
+        let release = self.release_of(to);
         self.node(from)
             .process
             .as_mut()

@@ -43,8 +43,8 @@ fn a_script_fails_at_its_first_wrong_line() {
         ),
         ("pass 4", "line 1, `pass 4`: found 4, expected a time"),
         (
-            "with level six",
-            "line 1, `with level six`: found six, expected a number",
+            "with nodes six",
+            "line 1, `with nodes six`: found six, expected a number",
         ),
         ("kill 4", "line 1, `kill 4`: found 4, expected a node from 1 to 3"),
         ("elected 2", "line 1, `elected 2`: the leader is Some(1)"),

@@ -157,23 +157,6 @@ fn after_a_restart_the_owner_is_polled_before_another_shard_takes_over() {
 }
 
 #[test]
-fn release_0_1_3_is_accepted_only_for_a_vacancy() {
-    let old = |number, slots, others: &[ShardRecord]| ShardPoll {
-        own: Some(ShardRecord::example(number, slots)),
-        others: others.to_vec(),
-        ..ShardPoll::default()
-    };
-    let own = directory(1, "0-99");
-    assert!(own.learn(old(2, "100-16383", &[]), true));
-    assert_eq!(own.respond(old(12, "100-16383", &[])).own, None);
-    lose(&own, 2);
-    let foreign = old(12, "100-16383", &[ShardRecord::example(11, "0-99")]);
-    assert!(!own.map().may_poll(&foreign) && !own.learn(foreign, true));
-    assert!(own.learn(old(3, "100-16383", &[ShardRecord::example(1, "0-99")]), true));
-    assert_eq!(accepted(&own), [1, 2, 3]);
-}
-
-#[test]
 fn a_shard_that_has_not_replayed_its_roster_meets_no_other_deployment() {
     let ([one, _], [_, other]) = (deployment(1), deployment(11));
     lose(&other, 11);

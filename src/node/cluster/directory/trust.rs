@@ -4,8 +4,8 @@
 //! because it can pass to another deployment. Trust therefore goes by cluster ID, which is random and new after every
 //! restore. Only an *accepted* shard gets clients and messages, and only its messages are delivered.
 //!
-//! 1. A shard is *established* once it has accepted others, and they own all slots together with it. From feature
-//!    level 5, its leader then keeps the accepted shards in the log as the *roster*. A restore drops the roster.
+//! 1. A shard is *established* once it has accepted others, and they own all slots together with it. Its leader
+//!    then keeps the accepted shards in the log as the *roster*. A restore drops the roster.
 //!    Until a node has applied the log that it started with, its shard counts as established.
 //! 2. A shard is *known* if the roster or an accepted shard lists it, or if it says that it knows this one.
 //! 3. Any other shard is at most a *candidate*. Shards first meet through `shard.seeds`: a poll for one shard learns
@@ -19,9 +19,6 @@
 //!
 //! So a new shard can take over the slots of a failed one without any further step. That holds even if it was meant for
 //! another deployment, as long as its seeds lead to this one and it has met none of its own.
-//!
-//! Release 0.1.3 trusts every caller, and does not say whether it is established. An established shard treats it as a
-//! candidate only if it could be accepted, and takes its word only about slots that have no owner.
 
 use bytes::Bytes;
 
@@ -49,7 +46,7 @@ impl Directory {
             Some(caller) if is_admitted => map.poll(caller, Some(known)),
             _ => ShardPoll {
                 own: map.own().filter(|_| caller.is_none()).cloned(),
-                is_established: Some(map.is_closed()),
+                is_established: map.is_closed(),
                 ..ShardPoll::default()
             },
         }
@@ -69,15 +66,14 @@ impl Directory {
         };
         let mut has_grown = map.hear(sender.clone(), standing, true);
         if is_response && sender.master().is_some() && Some(sender.id) != map.own {
-            let may_join = poll.is_established != Some(true) || map.own().is_some_and(|own| own.is_fenced);
+            let may_join = !poll.is_established || map.own().is_some_and(|own| own.is_fenced);
             let may_join = may_join && !map.conflicts_with(&poll);
             map.update(sender.clone(), may_join);
         }
         let is_accepted = map.get(sender.id).is_some();
         if is_accepted || !map.is_established {
             for record in poll.others {
-                let is_known = is_accepted && (poll.is_established.is_some() || map.has_vacancy_for(&record));
-                let standing = if is_known {
+                let standing = if is_accepted {
                     Standing::Known
                 } else {
                     Standing::Candidate
@@ -144,12 +140,6 @@ impl ShardMap {
         (self.is_established && self.roster != roster).then_some(roster)
     }
 
-    /// Whether a node that has identified itself with this response may learn about this shard.
-    pub(in crate::node) fn may_poll(&self, identity: &ShardPoll) -> bool {
-        // It applies the same rules, and may know this shard.
-        identity.is_established.is_some() || self.admit(identity, true).is_some()
-    }
-
     /// Whether this shard is established, or may turn out to be.
     pub(super) fn is_closed(&self) -> bool {
         self.is_established || self.is_replaying
@@ -166,14 +156,9 @@ impl ShardMap {
         if poll.knows_receiver || self.knows(sender.id) {
             return Some(Standing::Known);
         }
-        let is_candidate = match poll.is_established {
-            Some(false) => true,
-            Some(true) => {
-                let is_expected = is_response || self.entries.contains_key(&sender.id);
-                !self.is_closed() && (is_expected || self.seeds.iter().all(|seed| self.is_member(seed)))
-            }
-            None => !self.is_established || !self.overlaps_working(sender) && !self.conflicts_with(poll),
-        };
+        let is_expected = is_response || self.entries.contains_key(&sender.id);
+        let is_candidate = !poll.is_established
+            || !self.is_closed() && (is_expected || self.seeds.iter().all(|seed| self.is_member(seed)));
         is_candidate.then_some(Standing::Candidate)
     }
 
@@ -262,11 +247,10 @@ impl ShardMap {
         self.overlapping(record).any(|other| self.is_working(other))
     }
 
-    /// Whether the sender lists a working shard that this one could not accept. Release 0.1.3 also lists those that it
-    /// only reports, so a shard that is being upgraded, and has no roster yet, must not hold that against it.
+    /// Whether the sender lists a working shard that this one could not accept.
     fn conflicts_with(&self, poll: &ShardPoll) -> bool {
         let conflicts = |record: &ShardRecord| record.is_serving() && self.overlaps_working(record);
-        (self.is_established || poll.is_established.is_some()) && poll.others.iter().any(conflicts)
+        poll.others.iter().any(conflicts)
     }
 
     /// Whether its slots have no owner. A failed shard may have been replaced in part.

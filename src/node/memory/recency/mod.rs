@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::base::lock;
 use crate::base::rng::Rng;
-use crate::kv::{Candidates, DbIndex, Describe, Excess, FeatureLevel, Policies, Reply, Sources, Store, Used};
+use crate::kv::{Candidates, DbIndex, Describe, Excess, Policies, Reply, Sources, Store, Used};
 use crate::raft::Ticks;
 use table::{BYTES_PER_KEY, Clock, PREFIX_BITS, Table, Use};
 use timeline::Timeline;
@@ -144,9 +144,6 @@ impl Recency {
     /// Follows the time, the settings and the number of keys. `spare_bytes` is the node's free memory.
     pub fn follow(&self, store: &Store, now: Ticks, spare_bytes: impl FnOnce() -> Option<u64>) {
         let mut state = lock(&self.0.state);
-        // Older releases do not report all uses, so no idle time is known.
-        let is_complete = store.level() >= FeatureLevel::V6;
-        state.records_all &= is_complete;
         self.0
             .is_active
             .store(store.has_cache() || state.records_all, Ordering::Relaxed);
@@ -165,9 +162,7 @@ impl Recency {
             // Even an empty batch tells a member that has restarted to record everything.
             state.open_batch();
         }
-        if is_complete {
-            state.timeline.mark(clock);
-        }
+        state.timeline.mark(clock);
         (state.now, state.table.clock) = (now, clock);
         // A cache makes space for the table. Otherwise it gets at most half of what the data leaves.
         let max_keys = match (!store.has_cache()).then(spare_bytes).flatten() {
@@ -270,16 +265,12 @@ impl Recency {
         self.active()?.batch.map(|(_, due)| due)
     }
 
-    /// The uses to send to the other members, once they are due: for [`Recency::on_records`], or else for
-    /// [`Recency::on_hashes`].
-    pub fn take_batch(&self, now: Ticks, as_records: bool) -> Option<Bytes> {
+    /// The uses to send to the other members, once they are due, for [`Recency::on_records`].
+    pub fn take_batch(&self, now: Ticks) -> Option<Bytes> {
         let mut state = self.active()?;
         let is_full = size_of_val(state.unsent.as_slice()) >= BATCH_BYTES;
         state.batch.take_if(|(_, due)| is_full || *due <= now)?;
         let hashes = std::mem::take(&mut state.unsent).into_iter();
-        if !as_records {
-            return Some(hashes.flat_map(u64::to_le_bytes).collect());
-        }
         let mut batch = vec![u8::from(state.records_all)];
         hashes.for_each(|hash| state.table.encode(hash, &mut batch));
         Some(batch.into())
@@ -292,22 +283,6 @@ impl Recency {
         }
         if batch.first() == Some(&1) {
             self.record_all(&mut lock(&self.0.state));
-        }
-    }
-
-    /// Adds a batch of feature level 5, in which each hash counts as one use.
-    pub fn on_hashes(&self, batch: &[u8]) {
-        let Some(mut state) = self.active() else {
-            return;
-        };
-        for hash in batch.as_chunks().0 {
-            let hash = u64::from_le_bytes(*hash).max(1);
-            let (old, index) = (
-                state.table.get(hash).unwrap_or_default(),
-                state.table.clock.applied,
-            );
-            let new = state.next_use(old, index);
-            state.table.set(hash, new);
         }
     }
 

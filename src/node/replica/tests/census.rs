@@ -18,7 +18,7 @@ fn called(world: &mut World, only: Option<u64>) -> Vec<u64> {
 }
 
 #[test]
-fn a_census_skips_members_that_are_silent_or_run_an_older_release() {
+fn a_census_skips_members_that_are_silent() {
     let (mut world, _) = World::with_leader(3, |_| {});
     assert_eq!(called(&mut world, None), [2, 3]);
     assert_eq!(called(&mut world, Some(3)), [3]);
@@ -27,13 +27,6 @@ fn a_census_skips_members_that_are_silent_or_run_an_older_release() {
     assert_eq!(called(&mut world, None), [2]);
     world.machine(1).on_report(NodeId(3), Report::default());
     assert_eq!(called(&mut world, None), [2, 3]);
-
-    let older = Release::new("0.1.1", FeatureLevel::V2.0);
-    world.machine(1).on_release(NodeId(2), Some(older));
-    world.machine(1).on_release(NodeId(3), None);
-    let (calls, mut inbox) = start(&mut world, None);
-    assert!(calls.is_empty());
-    assert_eq!(answer(&mut inbox), Some(Reply::List(vec![])));
 }
 
 #[test]

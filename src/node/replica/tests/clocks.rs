@@ -277,14 +277,6 @@ fn no_lease_ends_while_the_leader_waits_for_clocks() {
 }
 
 #[test]
-fn a_host_that_carries_no_reports_does_not_wait_for_clocks() {
-    let (mut world, _) = World::with_leader(3, |_| {});
-    let leader = world.restart_without_reports();
-    world.machine(leader).cx.has_reports = false;
-    assert_eq!(world.reply(leader, Operation::Write(set("b", "v"))), Reply::Ok);
-}
-
-#[test]
 fn a_successor_that_has_compared_its_time_takes_writes_without_reports() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.pass(1100);
@@ -365,62 +357,4 @@ fn a_single_node_undoes_a_jump_by_itself_and_after_a_restart_on_request() {
     assert!(!world.has_problem(1, "RAFT SYNCTIME"));
     world.assert_cluster_time(0);
     world.assert_expires("lock", until_ms, 1100);
-}
-
-#[test]
-fn a_leader_among_legacy_members_ignores_a_jump_of_its_own_clock() {
-    let mut world = World::new(3, |_| {});
-    world.legacy = vec![2, 3];
-    world.restart_all();
-    world.transfer_to(1);
-    let until_ms = world.lock(1);
-    world.skews.insert(1, YEAR_MS);
-    world.pass(10_000);
-    world.assert_expires("lock", until_ms, 0);
-    world.assert_cluster_time(0);
-}
-
-#[test]
-fn a_node_that_starts_with_a_wrong_clock_takes_the_time_of_a_legacy_leader() {
-    let mut world = World::new(3, |_| {});
-    world.legacy = vec![2, 3];
-    world.restart_all();
-    world.transfer_to(2);
-    world.skews.insert(1, YEAR_MS);
-    world.restart(1);
-    world.pass(200);
-    let until_ms = world.lock(2);
-    world.transfer_to(1);
-    world.pass(10_000);
-    world.assert_expires("lock", until_ms, 0);
-}
-
-#[test]
-fn at_level_1_time_steps_forward_only_while_nothing_can_expire() {
-    let mut world = World::new(3, |_| {});
-    world.pinned = vec![1];
-    world.restart_all();
-    let until_ms = world.lock(1);
-    world.skews = (1..=3).map(|id| (id, HOUR_MS)).collect();
-    world.pass(10_000);
-    world.assert_expires("lock", until_ms, 0);
-    assert_eq!(world.reply(1, Operation::Write(Command::FlushAll)), Reply::Ok);
-    world.pass(1100);
-    world.assert_cluster_time(HOUR_MS);
-}
-
-#[test]
-fn a_follower_whose_time_is_ahead_of_a_legacy_leader_delays_no_read() {
-    let mut world = World::new(3, |_| {});
-    world.legacy = vec![2, 3];
-    world.restart_all();
-    world.transfer_to(2);
-    world.lock(2);
-    world.pass(200);
-    let cx = &mut world.nodes.get_mut(&1).unwrap().0.cx;
-    cx.clock
-        .establish(cx.store.next_key_expiry().unwrap() + 1, cx.now.ticks);
-    let mut inbox = scripts::submit(&mut world, 1, scripts::command(&["EXISTS", "lock"]));
-    world.pass(20);
-    assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)));
 }

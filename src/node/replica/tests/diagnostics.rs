@@ -46,9 +46,8 @@ pub(super) fn assert_recorded(world: &mut World, id: u64, text: &str) {
     assert!(events.contains(text), "{events}");
 }
 
-fn led_by_node_1(legacy: &[u64]) -> World {
+fn led_by_node_1() -> World {
     let mut world = World::new(3, |_| {});
-    world.legacy = legacy.to_vec();
     world.wait_for_leader();
     world.pass(1100);
     world.transfer_to(1);
@@ -57,7 +56,7 @@ fn led_by_node_1(legacy: &[u64]) -> World {
 
 #[test]
 fn an_election_is_explained_by_its_cause() {
-    let mut world = led_by_node_1(&[]);
+    let mut world = led_by_node_1();
     world.transfer_to(3);
     assert_recorded(
         &mut world,
@@ -85,7 +84,7 @@ fn an_election_is_explained_by_its_cause() {
 
 #[test]
 fn a_denied_vote_has_a_reason() {
-    let mut world = led_by_node_1(&[]);
+    let mut world = led_by_node_1();
     world.machine(2).on_disconnected(NodeId(1), true);
     world.machine(2).cx.raft.tick(Ticks(1 << 20));
     world.settle();
@@ -98,7 +97,7 @@ fn a_denied_vote_has_a_reason() {
 
 #[test]
 fn a_partition_is_seen_from_both_sides_and_does_not_flood_the_recorder() {
-    let mut world = led_by_node_1(&[]);
+    let mut world = led_by_node_1();
     assert_eq!(cluster(&mut world, 2, None)["health"], "healthy");
     world.cut = vec![1];
     assert_eq!(cluster(&mut world, 2, None)["health"], "degraded");
@@ -135,7 +134,7 @@ fn a_partition_is_seen_from_both_sides_and_does_not_flood_the_recorder() {
 
 #[test]
 fn snapshots_and_membership_changes_are_recorded() {
-    let mut world = led_by_node_1(&[]);
+    let mut world = led_by_node_1();
     assert_eq!(world.reply(1, Operation::Snapshot), Reply::Ok);
     assert_recorded(&mut world, 1, "wrote a snapshot up to index");
     assert_eq!(
@@ -151,7 +150,7 @@ fn snapshots_and_membership_changes_are_recorded() {
 
 #[test]
 fn each_member_reports_its_own_resources_and_a_view_without_them_is_accepted() {
-    let mut world = led_by_node_1(&[]);
+    let mut world = led_by_node_1();
     world.free_space(3, 123_456);
     let mut view = cluster(&mut world, 2, None);
     let member = view["members"][2].as_object_mut().unwrap();
@@ -168,24 +167,8 @@ fn each_member_reports_its_own_resources_and_a_view_without_them_is_accepted() {
 }
 
 #[test]
-fn a_member_of_the_first_release_is_never_probed() {
-    let mut world = led_by_node_1(&[3]);
-    world.pass(5000);
-    start(&mut world, 2, Inspection::Cluster(Some(Cursors::new())));
-    let called: BTreeSet<u64> = world.nodes[&2].1.calls.iter().map(|(to, ..)| to.0).collect();
-    assert_eq!(called, [1].into());
-    let view = cluster(&mut world, 2, None);
-    assert_eq!(view["health"], "healthy");
-    let old = &view["members"][2];
-    assert_eq!(
-        json!([old["version"], old["reachable"], old["state"], old["view"]]),
-        json!(["0.1.0", true, "unknown", null])
-    );
-}
-
-#[test]
 fn messages_are_traced_only_for_a_viewer_and_without_their_contents() {
-    let (mut world, mut cursors) = (led_by_node_1(&[]), Cursors::new());
+    let (mut world, mut cursors) = (led_by_node_1(), Cursors::new());
     cluster(&mut world, 2, Some(&mut cursors));
     assert_eq!(cursors[&1].messages, 0);
     world.write(1, set("secret", "secret"));

@@ -62,20 +62,3 @@ fn a_slow_function_can_be_seen_and_killed_through_a_follower() {
     assert_rejected(&answer(&mut inbox).unwrap(), "FUNCTION KILL");
     assert_eq!(world.reply(3, get("n")), Reply::Nil);
 }
-
-#[test]
-fn a_lower_level_has_no_libraries_to_flush_and_rejects_new_ones() {
-    let mut world = World::new(3, |_| {});
-    world.pinned = vec![3];
-    world.restart(3);
-    world.wait_for_leader();
-    world.pass(1100);
-    assert_eq!(call(&mut world, 2, command(&["FUNCTION", "FLUSH"])), Reply::Ok);
-    assert_eq!(
-        call(&mut world, 2, command(&["FUNCTION", "LIST"])),
-        Reply::List(vec![])
-    );
-    for args in [["FUNCTION", "LOAD", LIBRARY], ["FCALL", "count", "0"]] {
-        assert_rejected(&call(&mut world, 2, command(&args)), "feature level 3");
-    }
-}

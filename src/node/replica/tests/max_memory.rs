@@ -114,14 +114,15 @@ fn small_sets_count_with_their_packed_form() {
 
 #[test]
 fn a_value_from_level_5_counts_data_until_it_is_set_to_zero() {
-    let mut world = World::new(1, |_| {});
-    world.machine(1).cx.settings.max_feature_level = Some(5);
+    let old = SetEviction {
+        others: Default::default(),
+        policy: Some(Policy::AllKeysLru),
+        max_memory_bytes: Some(20_000),
+    };
+    let mut world = World::with_old_log(1, FeatureLevel::V5, &[Write::new(old.into(), None)]);
     world.wait_for_leader();
     world.pass(200);
-    configure(&mut world, 0, 20_000);
     store_counters(&mut world, 1000);
-    world.machine(1).cx.settings.max_feature_level = None;
-    world.pass(2000);
     assert_eq!(world.machine(1).cx.store.level(), FeatureLevel::LATEST);
     for max_bytes in [20_000, 40_000, 10_000, 0] {
         configure(&mut world, 0, max_bytes);

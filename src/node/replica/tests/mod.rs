@@ -6,7 +6,6 @@ mod diagnostics;
 mod execution;
 mod file_users;
 mod functions;
-mod gating;
 mod leases;
 mod levels;
 mod log_budget;
@@ -286,10 +285,10 @@ struct World {
     promises_lease: bool,
     /// How far each node's wall clock is ahead of `now`.
     skews: BTreeMap<u64, i64>,
-    /// Nodes that start with `cluster.max_feature_level = 1`.
+    /// Nodes that start with `cluster.max_feature_level` at the floor.
     pinned: Vec<u64>,
-    /// Nodes that announce no release and exchange no reports, like 0.1.0.
-    legacy: Vec<u64>,
+    /// Nodes that announce the previous release. They must be pinned too.
+    previous: Vec<u64>,
     /// Selects the Raft messages that the network loses.
     loses: fn(&Envelope) -> bool,
     /// Whether it loses all reports.
@@ -325,7 +324,7 @@ impl World {
             promises_lease: false,
             skews: BTreeMap::new(),
             pinned: Vec::new(),
-            legacy: Vec::new(),
+            previous: Vec::new(),
             loses: |_| false,
             loses_reports: false,
             holds_calls: false,
@@ -365,7 +364,7 @@ impl World {
         raft_options.max_log_bytes = self.max_log_bytes;
         raft_options.promises_lease = self.promises_lease;
         let raft = Raft::new(raft_options, recovered, self.now.ticks);
-        let max_feature_level = self.pinned.contains(&id).then_some(1);
+        let max_feature_level = self.pinned.contains(&id).then_some(FeatureLevel::FLOOR.0);
         let machine = Replica::new(options, raft, store, self.now_at(id)).with_settings(Settings {
             max_feature_level,
             faults_from_stdin: false,
@@ -374,7 +373,7 @@ impl World {
             ..Settings::default()
         });
         self.nodes
-            .insert(id, (machine.with_reports(), Effects::new(id, incarnation, disk)));
+            .insert(id, (machine, Effects::new(id, incarnation, disk)));
     }
 
     fn now_at(&self, id: u64) -> Now {
@@ -430,13 +429,33 @@ impl World {
         (world, leader)
     }
 
-    /// Three nodes with a leader that stay at feature level 1.
-    fn at_base_level() -> (World, u64) {
-        let mut world = World::new(3, |_| {});
-        world.legacy = vec![3];
-        let leader = world.wait_for_leader();
-        world.pass(200);
-        (world, leader)
+    /// Nodes whose logs an earlier release has written at this level. Nobody knows that the entries are committed.
+    fn with_old_log(n: u64, level: FeatureLevel, writes: &[kv::Write]) -> World {
+        let mut world = World::new(n, |_| {});
+        let founding = [
+            kv::LogEntry::Control(kv::Control::RaiseLevel(level)),
+            kv::LogEntry::Write(Command::Bootstrap { cluster_id: [7; 16] }.into()),
+        ];
+        let commands = founding
+            .into_iter()
+            .chain(writes.iter().cloned().map(kv::LogEntry::Write));
+        let payloads = commands.map(|entry| Payload::Command(entry.encode(world.now.wall_ms)));
+        let term = Term(1);
+        let entries = (1..).map(Index).zip([Payload::Noop].into_iter().chain(payloads));
+        let batch = Batch {
+            install: None,
+            hard_state: Some(raft::HardState { term, vote: None }),
+            entries: Vec::from_iter(entries.map(|(index, payload)| raft::Entry {
+                id: EntryId { term, index },
+                payload,
+            })),
+        };
+        for id in 1..=n {
+            let fs = SimFs::new();
+            Disk::open(id, &fs).0.storage.persist(&batch).unwrap();
+            world.start(id, &fs);
+        }
+        world
     }
 
     fn wait_for_leader(&mut self) -> u64 {
@@ -517,11 +536,11 @@ impl World {
             if members.refuses(&claim) && !effects.connected.contains(&peer.0) {
                 machine.on_refused(peer, Refusal::Wiped);
             } else if effects.connected.insert(peer.0) {
-                let is_legacy = self.legacy.contains(&id) || self.legacy.contains(&peer.0);
-                machine.on_release(
-                    peer,
-                    (!is_legacy).then(|| Release::new("9.9.9", FeatureLevel::LATEST.0)),
-                );
+                let release = match self.previous.contains(&peer.0) {
+                    true => Release::new(Release::PREVIOUS, FeatureLevel::FLOOR.0),
+                    false => Release::new("9.9.9", FeatureLevel::LATEST.0),
+                };
+                machine.on_release(peer, release);
                 machine.on_connected(peer, incarnation);
             }
         }
@@ -552,8 +571,7 @@ impl World {
         let reaches = move |to: u64| connected.contains(&to) && !cut.contains(&id) && !cut.contains(&to);
         let news = news || !(sent.is_empty() && calls.is_empty() && answers.is_empty() && hashes.is_empty());
         for (to, report) in reports.into_iter().filter(|_| !self.loses_reports) {
-            let is_legacy = self.legacy.contains(&id) || self.legacy.contains(&to.0);
-            if let Some((machine, _)) = self.nodes.get_mut(&to.0).filter(|_| reaches(to.0) && !is_legacy) {
+            if let Some((machine, _)) = self.nodes.get_mut(&to.0).filter(|_| reaches(to.0)) {
                 machine.on_report(NodeId(id), report);
             }
         }
@@ -808,34 +826,6 @@ fn a_leader_that_lost_its_quorum_does_not_claim_an_outcome() {
     assert_eq!(code(answer(&mut read)), Some(Code::ClusterDown));
 }
 
-#[test]
-fn a_write_whose_entry_was_replaced_is_reported_as_not_executed() {
-    let (mut world, leader) = World::at_base_level();
-    world.cut = vec![leader];
-    let mut write = world.write(leader, set("k", "lost"));
-    let second = world.wait_for_leader();
-    assert_eq!(world.reply(second, Operation::Write(set("k", "kept"))), Reply::Ok);
-    world.cut.clear();
-    world.pass(1000);
-    assert_eq!(code(answer(&mut write)), Some(Code::TryAgain));
-    assert_eq!(world.reply(leader, get("k")), value("kept"));
-}
-
-/// A stopped leader neither responds nor closes connections. A waiting caller gets an error soon after a new leader is
-/// elected, without waiting for the request timeout.
-#[test]
-fn a_write_forwarded_to_a_hung_leader_is_abandoned_when_the_leader_changes() {
-    let (mut world, leader) = World::at_base_level();
-    let other = 1 + leader % 3;
-    let mut write = world.write(other, set("k", "v"));
-    world.nodes.get_mut(&other).unwrap().1.calls.clear();
-    world.cut = vec![leader];
-    world.wait_for_leader();
-    assert_eq!(answer(&mut write), None);
-    world.pass(150);
-    assert_eq!(code(answer(&mut write)), Some(Code::UnknownResult));
-}
-
 /// After a pause, a process handles the messages that arrived meanwhile before it checks its timers.
 #[test]
 fn queued_messages_are_handled_before_timers_fire() {
@@ -910,22 +900,6 @@ fn a_follower_keeps_entries_and_not_the_buffers_they_arrived_in() {
 /// The session of the leader's last heartbeat to this follower.
 fn session_with(effects: &Effects, follower: u64) -> u64 {
     effects.sessions[&NodeId(follower)]
-}
-
-#[test]
-fn trap_3_50_a_forwarded_write_with_an_unknown_outcome_is_not_resent() {
-    let (mut world, leader) = World::at_base_level();
-    let other = 1 + leader % 3;
-    let mut lost = world.write(other, set("k", "1"));
-    let mut unsent = world.write(other, set("k", "2"));
-    let calls = std::mem::take(&mut world.nodes.get_mut(&other).unwrap().1.calls);
-    world.machine(other).on_answer(calls[0].1, Err(CallError::Lost));
-    world
-        .machine(other)
-        .on_answer(calls[1].1, Err(CallError::NotSent));
-    world.pass(100);
-    assert_eq!(code(answer(&mut lost)), Some(Code::UnknownResult));
-    assert_eq!(answer(&mut unsent), Some(Reply::Ok));
 }
 
 /// The queue to the leader may be full briefly.
@@ -1222,10 +1196,6 @@ fn pipelined_writes_do_not_exceed_the_memory_limit() {
 #[test]
 fn an_iteration_ends_despite_a_large_apply_backlog() {
     // Up to level 2, SETRANGE rewrites the whole value.
-    let mut world = World::new(1, |_| {});
-    world.machine(1).cx.settings.max_feature_level = Some(2);
-    let leader = world.wait_for_leader();
-    world.pass(200);
     let write = |offset| Command::SetRange {
         key: Bytes::from_static(b"k"),
         offset,
@@ -1233,12 +1203,13 @@ fn an_iteration_ends_despite_a_large_apply_backlog() {
     };
     let long = 4 << 20;
     // Bytes written before a FLUSHALL count as well.
-    for _ in 0..10 {
-        world.reply(leader, Operation::Write(write(long - 1)));
-    }
-    world.write(leader, Command::FlushAll);
-    let offsets = std::iter::once(long - 1).chain(0..20);
-    let mut answers: Vec<_> = offsets.map(|offset| world.write(leader, write(offset))).collect();
+    let before = std::iter::repeat_n(write(long - 1), 10).chain([Command::FlushAll]);
+    let commands = before.chain(std::iter::once(long - 1).chain(0..20).map(write));
+    let writes = Vec::from_iter(commands.map(kv::Write::from));
+    let (mut world, leader) = (World::with_old_log(1, FeatureLevel::V2, &writes), 1);
+    world.now.ticks = world.now.ticks.after(2000);
+    let now = world.now;
+    world.machine(leader).tick(now);
     let mut most = 0;
     for _ in 0..100 {
         let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
@@ -1249,11 +1220,10 @@ fn an_iteration_ends_despite_a_large_apply_backlog() {
             machine.on_persisted();
         }
     }
-    // The count includes the FLUSHALL itself.
-    assert_eq!(most, 3);
-    for inbox in &mut answers {
-        assert_eq!(answer(inbox), Some(Reply::Integer(long as i64)));
-    }
+    // The first iteration also applies the three entries that found the cluster.
+    assert_eq!(most, 5);
+    let length = world.machine(leader).cx.store.bytes();
+    assert!(length >= long, "{length}");
 }
 
 /// Removing keys counts as work, even though it writes no bytes.

@@ -174,9 +174,8 @@ fn a_stopping_leader_chooses_the_next_priority_and_leads_again_after_its_restart
 }
 
 #[test]
-fn neither_a_stopping_voter_nor_one_without_reports_takes_over() {
-    let mut world = with_priorities(&[0, 5, 5]);
-    world.legacy = vec![2];
+fn a_stopping_voter_does_not_take_over() {
+    let mut world = with_priorities(&[0, 0, 5]);
     pass_seconds(&mut world, 8);
     begin_to_stop(&mut world, 3);
     let before = term(&mut world);

@@ -157,16 +157,15 @@ fn a_follower_is_not_ready_without_a_connection_to_another_unless_that_one_is_do
 
 #[test]
 #[ignore = "slow"]
-fn a_follower_whose_write_is_delayed_is_not_ready_with_or_without_streams() {
-    for (mut world, leader) in [World::at_base_level(), World::with_leader(3, |_| {})] {
-        world.pass(1000);
-        let follower = leader % 3 + 1;
-        world.holds_calls = true;
-        let _write = world.write(follower, set("k", "v"));
-        let timeout_ms = world.machine(follower).cx.options.request_timeout_ms;
-        world.pass(timeout_ms * 3 / 4);
-        assert!(world.has_problem(follower, "not ready: writes wait for the leader"));
-    }
+fn a_follower_whose_write_is_delayed_is_not_ready() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    world.pass(1000);
+    let follower = leader % 3 + 1;
+    world.holds_calls = true;
+    let _write = world.write(follower, set("k", "v"));
+    let timeout_ms = world.machine(follower).cx.options.request_timeout_ms;
+    world.pass(timeout_ms * 3 / 4);
+    assert!(world.has_problem(follower, "not ready: writes wait for the leader"));
 }
 
 #[test]

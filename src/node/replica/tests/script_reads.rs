@@ -245,34 +245,3 @@ fn a_key_that_a_script_found_expired_stays_expired() {
     world.pass(10);
     assert_eq!(answer(&mut inbox), Some(Reply::Nil));
 }
-
-#[test]
-fn a_read_only_script_follows_a_write_that_was_sent_before_the_level_rose() {
-    let mut world = World::new(3, |_| {});
-    world.pinned = vec![3];
-    world.restart(3);
-    world.wait_for_leader();
-    world.pass(200);
-    world.transfer_to(1);
-    world.pass(200);
-    assert_eq!(call(&mut world, 2, incr()), Reply::Integer(1));
-    assert_eq!(world.machine(2).cx.store.level(), FeatureLevel::BASE);
-
-    world.holds_calls = true;
-    let mut write = pipeline(&mut world, 2, vec![incr()]);
-    world.pinned.clear();
-    world.restart(3);
-    world.pass(1000);
-    call(&mut world, 1, command(&["SCRIPT", "LOAD", GET]));
-    world.pass(200);
-    assert_eq!(world.machine(2).cx.store.level(), FeatureLevel::LATEST);
-
-    let (answers, mut read) = mpsc::unbounded_channel();
-    let (replica, effects) = world.nodes.get_mut(&2).unwrap();
-    replica.submit_pipelined(vec![(0, eval_ro(GET))], answers, effects);
-    world.pass(100);
-    world.holds_calls = false;
-    world.pass(200);
-    assert_eq!(replies(&mut write), [Reply::Integer(2)]);
-    assert_eq!(replies(&mut read), [value("2")]);
-}

@@ -230,18 +230,6 @@ fn a_short_script_runs_although_little_of_its_timeout_is_left() {
     assert_eq!(answer(&mut inbox), Some(Reply::Integer(1)));
 }
 
-#[test]
-fn scripts_need_feature_level_2() {
-    let mut world = World::new(3, |_| {});
-    world.legacy = vec![3];
-    world.wait_for_leader();
-    for leader in [1, 3] {
-        world.pass(1100);
-        world.transfer_to(leader);
-        assert_rejected(&call(&mut world, 2, eval(SLOW)), "upgrade node 3");
-    }
-}
-
 /// Returns the next cursor and the keys.
 fn scan_step(world: &mut World, id: u64, cursor: &str) -> (String, Vec<Reply>) {
     let source = "return redis.call('SCAN', ARGV[1], 'MATCH', '*:user:*1', 'COUNT', 100)";

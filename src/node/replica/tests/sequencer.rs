@@ -1,7 +1,7 @@
 //! The queue in front of the log: each reason to wait, alone and with each other. Node 1 leads.
 
 use super::execution::SLOW;
-use super::scripts::{call, command, eval, run_worker, submit};
+use super::scripts::{call, command, eval, submit};
 use super::*;
 use crate::node::{Account, AnyOperation, Reservation};
 
@@ -14,7 +14,6 @@ const LARGE_REPLY: &str = "return string.rep('v', 2^18)";
 enum Cause {
     LongEntry,
     Speculation,
-    ReservedElement,
     Rename,
     Script,
     Replies,
@@ -24,10 +23,9 @@ enum Cause {
 }
 
 /// Each with its label and a part of its text. A cause can begin while an earlier one lasts.
-const CAUSES: [(Cause, &str, &str); 9] = [
+const CAUSES: [(Cause, &str, &str); 8] = [
     (Cause::LongEntry, "long_entry", "long script or transaction"),
     (Cause::Speculation, "speculation", "earlier scripts and entries"),
-    (Cause::ReservedElement, "reserved_element", "blocked client"),
     (Cause::Rename, "rename", "RENAME"),
     (Cause::Script, "script", "slow scripts"),
     (Cause::Replies, "replies", "large replies"),
@@ -36,7 +34,7 @@ const CAUSES: [(Cause, &str, &str); 9] = [
     (Cause::Eviction, "eviction", "evicting keys"),
 ];
 
-/// A cluster whose database 1 is a full cache. It stays at level 5, which has reserved elements.
+/// A cluster whose database 1 is a full cache.
 struct Scene {
     world: World,
     unread_replies: Reservation,
@@ -51,7 +49,6 @@ impl Scene {
         let mut world = World::new(3, |options| options.max_memory_bytes = 1_600_000);
         for id in 1..=3 {
             let settings = &mut world.machine(id).cx.settings;
-            settings.max_feature_level = Some(5);
             settings.execution_limits = Some((1 << 30, 30_000));
         }
         world.wait_for_leader();
@@ -123,14 +120,6 @@ impl Scene {
                 self.start_slow_entry();
                 self.send(&["EVAL", "return 0", "0"]);
             }
-            Cause::ReservedElement => {
-                let wait = command(&["BLPOP", "q", "0"]).blocking(1);
-                self.inboxes.push(submit(&mut self.world, 2, wait));
-                self.pass(100);
-                self.world.holds_calls = true;
-                self.send(&["RPUSH", "q", "a", "b"]);
-                self.send(&["LPOP", "q"]);
-            }
             Cause::Rename => {
                 self.stop_commits();
                 self.send(&["RENAME", "large", "renamed"]);
@@ -170,7 +159,6 @@ impl Scene {
                     .flatten()
                     .for_each(|job| job());
             }
-            Cause::ReservedElement => self.world.holds_calls = false,
             Cause::Rename | Cause::Eviction => self.world.loses = |_| false,
             Cause::Script => self.holds_scripts = false,
             Cause::Replies | Cause::Pacing => self.world.machine(1).on_resident_memory(0, LIMIT),
@@ -342,145 +330,4 @@ fn a_write_that_times_out_in_the_queue_gets_busy_with_the_reason() {
         scene.pass(1000);
         assert_eq!(scene.world.reply(id, get("count")), Reply::Nil);
     }
-}
-
-/// Returns a cluster whose leader has appended the entry that raises the level from 1. It commits once the followers'
-/// disks resume.
-pub(super) fn with_rising_level() -> World {
-    let mut world = World::new(3, |_| {});
-    world.machine(1).cx.settings.max_feature_level = Some(1);
-    world.wait_for_leader();
-    world.pass(200);
-    world.transfer_to(1);
-    world.pass(200);
-    assert_eq!(call(&mut world, 2, command(&["INCR", "n"])), Reply::Integer(1));
-    world.paused_disks = vec![2, 3];
-    world.machine(1).cx.settings.max_feature_level = None;
-    world.passes_until("the leader raises the level", |world| {
-        world.nodes[&1].0.cx.log_level() == FeatureLevel::LATEST
-    });
-    assert_eq!(world.machine(1).cx.store.level(), FeatureLevel::BASE);
-    world
-}
-
-pub(super) fn complete_the_rise(world: &mut World) {
-    world.paused_disks.clear();
-    world.pass(200);
-    for id in 1..=3 {
-        assert_eq!(world.machine(id).cx.store.level(), FeatureLevel::LATEST);
-    }
-    assert_eq!(world.machine(1).sequencer.len(), 1);
-}
-
-#[test]
-fn pipelines_are_not_ordered_while_a_write_from_before_the_level_rose_is_queued() {
-    let mut world = with_rising_level();
-    let mut script = submit(&mut world, 1, eval(SLOW));
-    complete_the_rise(&mut world);
-    assert!(!world.machine(1).orders_pipelines());
-
-    run_worker(&mut world, 1);
-    world.pass(200);
-    assert!(matches!(answer(&mut script), Some(Reply::Integer(_))));
-    assert!(world.machine(1).orders_pipelines());
-}
-
-#[test]
-fn a_script_from_before_the_level_rose_can_be_killed_through_its_node() {
-    for (id, leader) in [(1, 1), (2, 1), (1, 3), (2, 3), (2, 2)] {
-        let mut world = with_rising_level();
-        let mut script = submit(&mut world, id, eval(SLOW));
-        complete_the_rise(&mut world);
-        if leader != 1 {
-            world.transfer_to(leader);
-            world.pass(200);
-        }
-        let mut kill = submit(&mut world, id, command(&["SCRIPT", "KILL"]));
-        world.pass(200);
-        assert_eq!(answer(&mut kill), Some(Reply::Ok), "node {id}, leader {leader}");
-        assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
-        assert!(world.machine(id).orders_pipelines());
-    }
-}
-
-#[test]
-fn a_kill_follows_its_connections_write_behind_a_script_from_before_the_level_rose() {
-    let mut world = with_rising_level();
-    let mut script = submit(&mut world, 2, eval(SLOW));
-    complete_the_rise(&mut world);
-    let (answers, mut inbox) = mpsc::unbounded_channel();
-    let pipeline = vec![(1, command(&["INCR", "n"])), (2, command(&["SCRIPT", "KILL"]))];
-    let (replica, effects) = world.nodes.get_mut(&2).unwrap();
-    replica.submit_any(pipeline, answers, effects);
-    world.pass(200);
-    assert_eq!(answer(&mut inbox), None);
-
-    run_worker(&mut world, 1);
-    world.pass(200);
-    assert_eq!(answer(&mut script), Some(Reply::Integer(2)));
-    let replies = [answer(&mut inbox), answer(&mut inbox)];
-    assert!(replies.contains(&Some(Reply::Integer(3))), "{replies:?}");
-    assert!(format!("{replies:?}").contains("No scripts in execution"));
-}
-
-#[test]
-fn overlapping_kills_do_not_keep_a_node_from_using_streams() {
-    let mut world = with_rising_level();
-    let mut script = submit(&mut world, 2, eval(SLOW));
-    complete_the_rise(&mut world);
-    world.holds_calls = true;
-    let kill = || command(&["SCRIPT", "KILL"]);
-    let mut first = submit(&mut world, 2, kill());
-    assert_eq!(world.machine(2).own_writes.len(), 0);
-    assert_eq!(call(&mut world, 1, kill()), Reply::Ok);
-    assert_rejected(&answer(&mut script).unwrap(), "SCRIPT KILL");
-
-    // Only a kill is left without a stream, so the next one waits for a stream.
-    let mut second = submit(&mut world, 2, kill());
-    assert_eq!(world.machine(2).own_writes.len(), 1);
-    world.holds_calls = false;
-    world.pass(200);
-    for inbox in [&mut first, &mut second] {
-        assert!(format!("{:?}", answer(inbox)).contains("No scripts in execution"));
-    }
-    assert!(world.machine(2).orders_pipelines());
-}
-
-#[test]
-fn a_pause_does_not_delay_the_kill_of_a_script_from_before_the_level_rose() {
-    let mut world = with_rising_level();
-    let _script = submit(&mut world, 1, eval(SLOW));
-    complete_the_rise(&mut world);
-    let cx = &mut world.machine(1).cx;
-    cx.writes_paused_until = cx.now.ticks.after(1000);
-    let mut kill = submit(&mut world, 1, command(&["SCRIPT", "KILL"]));
-    assert_eq!(answer(&mut kill), Some(Reply::Ok));
-}
-
-#[test]
-fn the_leaders_write_behind_a_script_from_before_the_level_rose_gets_busy() {
-    let mut world = with_rising_level();
-    world.machine(1).cx.settings.execution_limits = Some((1 << 30, 30_000));
-    let mut script = submit(&mut world, 1, eval(SLOW));
-    complete_the_rise(&mut world);
-    let mut write = submit(&mut world, 1, command(&["INCR", "n"]));
-    world.pass(4100);
-    assert_eq!(code(answer(&mut write)), Some(Code::Busy));
-    assert_eq!(answer(&mut script), None);
-}
-
-#[test]
-fn a_write_stays_behind_a_script_from_before_the_level_rose_when_the_leader_changes() {
-    let mut world = with_rising_level();
-    let mut script = submit(&mut world, 1, eval(SLOW));
-    complete_the_rise(&mut world);
-    let mut write = submit(&mut world, 1, command(&["INCR", "n"]));
-    world.pass(10);
-    world.transfer_to(2);
-    world.pass(200);
-    assert_eq!(answer(&mut write), None);
-    run_worker(&mut world, 2);
-    world.pass(200);
-    assert_eq!(answer(&mut script), Some(Reply::Integer(2)));
-    assert_eq!(answer(&mut write), Some(Reply::Integer(3)));
 }

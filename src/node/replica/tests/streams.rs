@@ -1,8 +1,7 @@
 //! Writes and mixed pipelines across leader changes, lost connections and snapshots.
 
 use super::*;
-use crate::node::context::PeerRequest;
-use crate::node::{AnyOperation, Stamp, Tasks};
+use crate::node::{Stamp, Tasks};
 
 pub(super) type Inbox = mpsc::UnboundedReceiver<Answer>;
 
@@ -156,48 +155,6 @@ fn the_writes_of_a_node_that_has_just_restarted_survive_a_leader_change() {
 }
 
 #[test]
-fn a_restarted_node_sends_its_writes_in_order_if_the_cluster_is_at_level_1() {
-    for (cause, via) in ["down", "pinned", "legacy"]
-        .into_iter()
-        .flat_map(|cause| [(cause, 1), (cause, 2)])
-    {
-        let mut world = World::new(3, |_| {});
-        match cause {
-            "down" => world.cut = vec![3],
-            "pinned" => world.pinned = vec![3],
-            _ => world.legacy = vec![3],
-        }
-        world.restart(3);
-        world.wait_for_leader();
-        world.pass(200);
-        world.restart(via);
-        let mut first = world.pipeline(via, vec![incr(), incr()]);
-        world.wait_for_leader();
-        let mut second = world.pipeline(via, vec![incr(), incr()]);
-        world.pass(200);
-        let all = [replies(&mut first), replies(&mut second)].concat();
-        assert_eq!(all, [1, 2, 3, 4].map(Reply::Integer), "{cause}, via {via}");
-        assert_eq!(world.machine(via).cx.store.level(), FeatureLevel::BASE);
-    }
-}
-
-#[test]
-fn a_node_that_restarts_from_a_snapshot_of_this_term_serves_writes_at_level_1() {
-    let mut world = World::new(5, |_| {});
-    world.cut = vec![5];
-    let leader = world.wait_for_leader();
-    let follower = 1 + leader % 4;
-    world.pass(200);
-    assert_eq!(world.reply(follower, Operation::Snapshot), Reply::Ok);
-    world.restart(follower);
-    world.pass(200);
-    let mut inbox = world.pipeline(follower, vec![incr()]);
-    world.pass(200);
-    assert_eq!(replies(&mut inbox), [Reply::Integer(1)]);
-    assert_eq!(world.machine(follower).cx.store.level(), FeatureLevel::BASE);
-}
-
-#[test]
 fn a_lost_write_is_sent_to_the_new_leader_without_waiting_for_a_heartbeat() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let inboxes = [1 + leader % 3, 1 + (leader + 1) % 3].map(|follower| {
@@ -244,28 +201,6 @@ fn a_write_on_a_new_connection_does_not_overtake_a_lost_one() {
         [replies(&mut first), replies(&mut second)].concat(),
         counted(1..=2)
     );
-}
-
-/// A follower forwards without a stream until it has applied the entry that raises the feature level.
-#[test]
-fn writes_without_a_stream_keep_their_order_behind_a_script_when_a_transfer_fails() {
-    let (mut world, leader) = World::with_leader(3, |_| {});
-    let target = 1 + leader % 3;
-    world.cut = vec![target];
-    let script = AnyOperation::parse(&["EVAL", "for _ = 1, 1e6 do end", "0"], ReadMode::Quorum).unwrap();
-    let (replica, effects) = world.nodes.get_mut(&leader).unwrap();
-    replica.submit_any(vec![(0, script)], mpsc::unbounded_channel().0, effects);
-    let requests = [
-        PeerRequest::Write(set("k", "first").into()),
-        PeerRequest::Transfer(Some(NodeId(target))),
-        PeerRequest::Write(set("k", "second").into()),
-    ];
-    for (sequence, request) in (0..).zip(requests) {
-        replica.on_call((0, sequence), replica.raft().term(), &request.encode(), effects);
-    }
-    assert!(replica.raft().is_transferring());
-    world.pass(4000);
-    assert_eq!(world.reply(leader, get("k")), value("second"));
 }
 
 #[test]
@@ -346,4 +281,19 @@ fn a_snapshot_neither_repeats_a_write_nor_shows_it_to_an_earlier_read() {
         .collect();
     assert_eq!(codes, [Some(Code::TryAgain), Some(Code::UnknownResult)]);
     assert_eq!(world.reply(follower, get("n")), value("1"));
+}
+
+#[test]
+fn a_large_write_and_those_behind_it_get_time_for_its_size() {
+    let (mut world, leader) = World::with_leader(3, |_| {});
+    world.pass(1100);
+    world.cut = (1..=3).filter(|id| *id != leader).collect();
+    let timeout_ms = world.machine(leader).cx.options.request_timeout_ms;
+    let pairs = vec![("k".into(), Bytes::from(vec![7; 12 << 20]))];
+    let mut inboxes =
+        [Command::MultiSet { pairs }, set("k", "v")].map(|command| world.write(leader, command));
+    world.pass(timeout_ms + 900);
+    assert!(inboxes.iter_mut().all(|inbox| inbox.try_recv().is_err()));
+    world.pass(200);
+    assert!(inboxes.iter_mut().all(|inbox| inbox.try_recv().is_ok()));
 }

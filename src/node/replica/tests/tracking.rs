@@ -1,8 +1,6 @@
 //! Client-side caching on a follower, whose state lags behind the leader's.
 
-use super::execution::SLOW;
 use super::scripts::{eval, run_worker, submit};
-use super::sequencer::{complete_the_rise, with_rising_level};
 use super::streams::{Inbox, replies};
 use super::*;
 use crate::node::{Registration, Stamp, Tasks, TrackedReads};
@@ -71,24 +69,6 @@ fn an_own_write_invalidates_with_its_reply_unless_noloop_is_set() {
         let stats = world.machine(follower).reads.feeds().tracker().stats();
         assert_eq!((stats.keys, client.due(3)), (1, vec![]));
     }
-}
-
-#[test]
-fn noloop_applies_to_a_write_behind_a_script_from_before_the_level_rose() {
-    let mut world = with_rising_level();
-    let _script = submit(&mut world, 1, eval(SLOW));
-    complete_the_rise(&mut world);
-    let tracker = world.machine(1).reads.feeds().tracker();
-    tracker.set_max_bytes(1 << 20);
-    let client = tracker.register();
-    client.ignore_own_writes(true);
-    let mut read = world.track(1, &client, vec![get("k")]);
-    world.pass(100);
-    assert_eq!(replies(&mut read), [Reply::Nil]);
-    let mut write = world.track(1, &client, vec![Operation::Write(set("k", "1"))]);
-    run_worker(&mut world, 1);
-    world.pass(200);
-    assert_eq!((replies(&mut write), client.due(3)), (vec![Reply::Ok], vec![]));
 }
 
 #[test]

@@ -17,8 +17,7 @@ use super::eviction::{Bound, Eviction, outgrown_limit};
 use super::room::may_lack_room;
 use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, NEW_NAMES_MAX_BYTES, RECORDS_MAX_BYTES};
 use crate::kv::{
-    BEYOND_MAX_MEMORY, Code, Cost, ExecutionBudget, FeatureLevel, Impact, MaxMemory, Mutation, Reply, Store,
-    Write,
+    BEYOND_MAX_MEMORY, Code, Cost, ExecutionBudget, Impact, MaxMemory, Mutation, Reply, Store, Write,
 };
 use crate::node::context::Context;
 use crate::node::memory::{Account, Ledger, MemoryState, Reservation, cached_reply_share};
@@ -661,7 +660,6 @@ pub fn with_limits(
             )
         });
     if (builds_result || !write.mutation().is_base())
-        && cx.log_level() >= FeatureLevel::V4
         && let Some(bytes) = cx.allocation_bytes()
         && (builds_result || write.db(&cx.store).may_exceed(write.mutation(), bytes))
     {

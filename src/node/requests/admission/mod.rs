@@ -30,7 +30,7 @@ use bytes::Bytes;
 
 use super::writes::Proposal;
 use crate::kv::{BEYOND_MAX_MEMORY, Code, Cost, Reply, Store, Write};
-use crate::node::cluster::{Space, check_size, lower, unassigned_error};
+use crate::node::cluster::{Space, check_level, check_size, unassigned_error};
 use crate::node::context::{Context, OpenLog};
 use crate::node::memory::{Ledger, Recency};
 use crate::raft::{EntryId, Index, ProposeError, Ticks};
@@ -148,8 +148,7 @@ impl Admission {
         time_ms: u64,
         proposal: &Proposal<C>,
     ) -> Result<Option<EntryId>, Reply> {
-        let lowered = lower(cx, write, cx.log_level())?;
-        let write = lowered.as_ref().unwrap_or(write);
+        check_level(cx, write, cx.log_level())?;
         if let Some(error) = disk_error(cx, space, write).or_else(|| unassigned_error(cx)) {
             return Err(error);
         }
@@ -182,7 +181,7 @@ impl Admission {
         let tag = proposal.proposer.tag();
         let entry =
             encoded.unwrap_or_else(|| cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag));
-        check_size(cx, entry.len(), None)?;
+        check_size(entry.len())?;
         check_space(cx, space, entry.len())?;
         match cx.propose_encoded(entry) {
             Ok(id) => {

@@ -1,7 +1,7 @@
 //! Accepts the offers of this node's waiters, and learns from the log what became of them.
 //!
 //! An acceptance goes to the leader in a call, not as a write: the writes of a node keep their order, and none may wait
-//! for another node. It names its offer or reservation, so it can be repeated. The outcome is in the applied log:
+//! for another node. It names its offer, so it can be repeated. The outcome is in the applied log:
 //! either the entry that settles the offer, whose reply goes to the client, or the end of the offer without
 //! such an entry. A wait that has to end before then gets `UNKNOWNRESULT`, and if its pop is then settled, the node
 //! returns the elements.
@@ -40,8 +40,6 @@ pub(super) struct Acceptances {
 #[derive(Debug)]
 struct Acceptance {
     offer: OfferId,
-    /// Whether this node, as the leader, found a reservation in entries of its term that it may not have applied.
-    is_early: bool,
     deadline: Ticks,
 }
 
@@ -91,16 +89,12 @@ impl Acceptances {
             .is_some()
     }
 
-    pub(super) fn insert(&mut self, offer: OfferId, is_early: bool) {
+    pub(super) fn insert(&mut self, offer: OfferId) {
         let (number, deadline) = (offer.waiter.number, Ticks(0));
-        let acceptance = Acceptance {
-            offer,
-            is_early,
-            deadline,
-        };
+        let acceptance = Acceptance { offer, deadline };
         self.open.insert(number, acceptance);
         self.new.push(number);
-        self.unsent.extend((!is_early).then_some(number));
+        self.unsent.insert(number);
     }
 
     fn set_deadline(&mut self, number: u64, deadline: Ticks) {
@@ -121,15 +115,6 @@ impl Blocked {
     /// The number of commands that may take effect at any moment. A node that shuts down waits for them.
     pub fn accepting(&self) -> usize {
         self.acceptances.open.len()
-    }
-
-    /// Accepts a reservation at the end of this leader's log. If it returns `true`, the caller must tell the registrar.
-    pub fn accept_early(&mut self, store: &Store, offer: OfferId) -> bool {
-        let is_accepted = self.start_accepting(store, offer.waiter);
-        if is_accepted {
-            self.acceptances.insert(offer, true);
-        }
-        is_accepted
     }
 
     /// Removes the new acceptances of the clients of proxies. No call may carry them to another leader.
@@ -166,8 +151,8 @@ impl Blocked {
         let own = &mut self.acceptances;
         if let Some(acceptance) = own.open.get(&number)
             && let Some(waiter) = self.waiters.get(&number)
-// Another link may deliver the element.
-&& waiter.command.link.is_none()
+            // Another link may deliver the element.
+            && waiter.command.link.is_none()
             && let Statement::Write(pop) = waiter.command.op.attempt(None)
         {
             let pop = Write::new(pop, None).in_database(waiter.command.db);
@@ -178,9 +163,6 @@ impl Blocked {
 
     /// Call it before the first entry of a term is applied. No entry of an earlier term can follow.
     pub fn on_applied_term(&mut self) {
-        for acceptance in self.acceptances.open.values_mut() {
-            acceptance.is_early = false;
-        }
         self.reconcile_soon();
     }
 
@@ -237,7 +219,7 @@ impl Blocked {
                 self.registrations.reconcile_by(now.after(RETRY_MS));
             } else if is_open {
                 own.unsent.insert(*number);
-            } else if !acceptance.is_early || acceptance.offer.index <= store.applied() {
+            } else {
                 gone.push(*number);
             }
         }

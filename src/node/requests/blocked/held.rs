@@ -52,32 +52,32 @@ impl Blocked {
             };
             match waiter.command.offer_ahead(store) {
                 None => self.start(store, now, id, false),
-                Some(pushed_at) if self.register_behind(store, now, id, pushed_at) => {}
+                Some(pushed_at) if self.register_behind(now, id, pushed_at) => {}
                 Some(_) => _ = self.held.waiters.insert(id),
             }
         }
     }
 
     /// Handles a pop that the state machine has not run because of an open offer.
-    pub(super) fn on_offer_ahead(&mut self, store: &Store, now: Ticks, id: u64, pushed_at: u64) {
+    pub(super) fn on_offer_ahead(&mut self, now: Ticks, id: u64, pushed_at: u64) {
         let Some(waiter) = self.waiters.get_mut(&id) else {
             return;
         };
         waiter.has_blocked = false;
         if let Some(error @ Reply::Error(_)) = waiter.interruption.clone() {
             self.finish(id, error);
-        } else if !self.register_behind(store, now, id, pushed_at) {
+        } else if !self.register_behind(now, id, pushed_at) {
             self.start_sync(id);
         }
     }
 
     /// Registers the waiter if the push at this index came after its attempt. Returns whether it has.
-    fn register_behind(&mut self, store: &Store, now: Ticks, id: u64, pushed_at: u64) -> bool {
+    fn register_behind(&mut self, now: Ticks, id: u64, pushed_at: u64) -> bool {
         let waiter = self
             .waiters
             .get(&id)
             .filter(|waiter| waiter.attempted_at < pushed_at);
-        let Some(waiter) = waiter.filter(|waiter| waiter.command.is_ordered(store)) else {
+        let Some(waiter) = waiter.filter(|waiter| waiter.command.is_ordered) else {
             return false;
         };
         self.queues.release(id);

@@ -1,14 +1,12 @@
 //! The clients of this node that wait in a blocking command.
 //!
-//! From feature level 4, a command that takes elements waits in the replicated state, which has one order for all nodes
-//! (`ordered`, and `registrar` on the leader). From level 6, a wait has these steps:
+//! A command that takes elements waits in the replicated state, which has one order for all nodes (`ordered`, and
+//! `registrar` on the leader). A wait has these steps:
 //!
 //! 1. The node tells the leader, which ranks the waiter by its time of arrival, and logs it before the next write.
 //! 2. The entry that brings an element runs the first waiter's command, and keeps the reply as an offer.
 //! 3. The waiter's node accepts, if the client still waits and may still run the command (`acceptances`).
 //! 4. The leader logs that the offer is settled (`takings`), and the node passes the reply of that entry to the client.
-//!
-//! At level 5, step 2 only reserves the element, and the command runs in step 4.
 //!
 //! A wait that ends before step 3 is undone, and no timer affects safety. The leader *evicts* the waiters of a
 //! node that does not accept in time, which passes their elements to the next waiters. After an eviction, a failed call
@@ -16,7 +14,7 @@
 //!
 //! The node also watches the keys in its applied state (`queues`). If one shows an element, the longest-waiting client
 //! *claims* it and the node submits an ordinary pop; claims keep one element from waking several clients. This serves
-//! a command that need not wait, a waiter for which the state machine had no capacity, and all waiters below level 4.
+//! a command that need not wait, and a waiter for which the state machine had no capacity.
 //! A command that only reads claims nothing, and reads the state right after the entry that makes it ready.
 //!
 //! The local state may lag, so a client can time out only after a *sync*: a linearizable read. A timeout
@@ -29,7 +27,6 @@ mod held;
 mod ordered;
 mod queues;
 mod registrar;
-mod reserving;
 mod slow_nodes;
 mod takings;
 #[cfg(test)]
@@ -41,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::kv::{Code, Error, FeatureLevel, Reply, Shape, Statement, Store, User, Write};
+use crate::kv::{Code, Error, Reply, Shape, Statement, Store, User, Write};
 use crate::node::api::{Answer, Answers, Outcome, ReadMode, Task};
 use crate::node::context::Local;
 use crate::node::feeds::Feeds;
@@ -128,8 +125,8 @@ impl Waiter {
 
     /// Whether the leader may have run a move for it that this node has not seen. Unlike a pop, that may not be undone,
     /// because a client can take the element from the destination.
-    fn may_be_moved_for(&self, store: &Store) -> bool {
-        store.level() >= FeatureLevel::V6 && self.is_registered && self.command.op.destination().is_some()
+    fn may_be_moved_for(&self) -> bool {
+        self.is_registered && self.command.op.destination().is_some()
     }
 }
 
@@ -258,7 +255,7 @@ impl Blocked {
             .queues
             .ready_key(store, id, command)
             .filter(|_| !waiter.needs_anchor);
-        let is_ordered = command.is_ordered(store);
+        let is_ordered = command.is_ordered;
         let runs_at_once = is_ordered && ready.is_none() && command.op.runs_at_once(store.db(command.db));
         match ready {
             Some(key) => self.start_pop(store, id, key),
@@ -302,8 +299,8 @@ impl Blocked {
     }
 
     /// The same on a node that is out of date.
-    pub fn fail_stale(&mut self, store: &Store, reason: &str) {
-        self.fail_each(store, |outcome| {
+    pub fn fail_stale(&mut self, reason: &str) {
+        self.fail_each(|outcome| {
             Reply::error(
                 Code::ClusterDown,
                 format!("{reason}; {outcome}, use another node"),
@@ -312,8 +309,8 @@ impl Blocked {
     }
 
     /// Ends all waits with an error that states what is certain about each.
-    fn fail_each(&mut self, store: &Store, error: impl Fn(&str) -> Reply) {
-        let outcome = |(id, waiter): (&u64, &Waiter)| match waiter.may_be_moved_for(store) {
+    fn fail_each(&mut self, error: impl Fn(&str) -> Reply) {
+        let outcome = |(id, waiter): (&u64, &Waiter)| match waiter.may_be_moved_for() {
             true => (
                 *id,
                 "any element that was moved returns if it is still in the destination",
@@ -328,7 +325,7 @@ impl Blocked {
     /// Replies to all clients, for shutdown. All submitted tasks must have their replies.
     pub fn stop(&mut self, store: &Store, now: Ticks) {
         let error = |outcome: &str| Reply::error(Code::ReadOnly, format!("{}; {outcome}", Error::STOPPING));
-        self.fail_each(store, error);
+        self.fail_each(error);
         self.receive(store, now);
         while let Some(&id) = self.waiters.keys().next() {
             self.finish(id, error(NOTHING_POPPED));
@@ -413,10 +410,10 @@ impl Blocked {
             }
             Shape::Error(_) => self.finish(id, reply),
             _ if phase == Phase::Syncing => self.start_waiting(store, now, id, &reply),
-            Shape::Integer(pushed_at) => self.on_offer_ahead(store, now, id, pushed_at.cast_unsigned()),
+            Shape::Integer(pushed_at) => self.on_offer_ahead(now, id, pushed_at.cast_unsigned()),
             // The state machine has not run the command. `OK` says that it never will.
             Shape::Null | Shape::NullArray | Shape::Status(_) if phase == Phase::Accepting => {
-                let is_empty = reply != Reply::Ok && !waiter.command.has_unreserved(store);
+                let is_empty = reply != Reply::Ok && !waiter.command.is_ready(store);
                 match waiter.interruption.clone() {
                     Some(error @ Reply::Error(_)) => self.finish(id, error),
                     None if is_empty && waiter.has_blocked => self.start_waiting(store, now, id, &reply),
@@ -427,7 +424,7 @@ impl Blocked {
                 waiter.block(true);
                 match waiter.interruption.take() {
                     Some(reply) => self.finish(id, reply),
-                    None if waiter.command.is_ordered(store) => self.start_waiting(store, now, id, &reply),
+                    None if waiter.command.is_ordered => self.start_waiting(store, now, id, &reply),
                     None => self.start_sync(id),
                 }
             }
@@ -462,7 +459,7 @@ impl Blocked {
             if let Some(key) = self.queues.ready_key(store, id, &waiter.command) {
                 return self.start_pop(store, id, key);
             }
-            // The pop itself reports a wrong type or a feature level that is too low.
+            // The pop itself reports a wrong type.
             if waiter.command.op.runs_at_once(store.db(waiter.command.db)) {
                 return self.pop_now(store, id);
             }
@@ -473,7 +470,7 @@ impl Blocked {
         if waiter.interruption.take().is_some() {
             self.timeouts.insert((Ticks(0), id));
         }
-        if waiter.command.is_ordered(store) {
+        if waiter.command.is_ordered {
             self.register(now, id, false);
         }
     }

@@ -12,10 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::queues::CALL_BYTES;
 use super::{Blocked, Phase, RETRY_MS, SWEEP_MS};
-use crate::kv::{
-    self, AcceptOffer, Arrival, FeatureLevel, Pool, Reply, Store, WAITER_BYTES, WaiterChanges, WaiterId,
-    Write,
-};
+use crate::kv::{self, Arrival, Pool, Reply, Store, WAITER_BYTES, WaiterChanges, WaiterId};
 use crate::node::api::{ReadMode, Task};
 use crate::node::context::Local;
 use crate::raft::{NodeId, Term, Ticks};
@@ -54,8 +51,8 @@ pub(super) struct Registrations {
     sync_at: Option<Ticks>,
     reconcile_at: Option<Ticks>,
     leader: Option<(Term, NodeId)>,
-    /// The feature level and the number of evictions at the last reconciliation.
-    reconciled: (FeatureLevel, u64),
+    /// The number of evictions at the last reconciliation.
+    reconciled: u64,
     offers_seen: Option<u64>,
     rejections_seen: u64,
     /// The clients whose last wait has just timed out. If they wait again, they are *polling*.
@@ -285,8 +282,7 @@ impl Blocked {
 
     /// Continues the wait if the table has kept the waiter after its accepted offer was undone. Returns whether it has.
     pub(super) fn resume_recalled(&mut self, store: &Store, now: Ticks, number: u64) -> bool {
-        let is_kept =
-            store.level() >= FeatureLevel::V6 && store.waiters().contains(self.registrations.id(number));
+        let is_kept = store.waiters().contains(self.registrations.id(number));
         let Some(waiter) = self
             .waiters
             .get(&number)
@@ -395,17 +391,14 @@ impl Blocked {
                 self.registrations.cancelled.extend((!has_client).then_some(id));
                 continue;
             }
-            match store.waiters().offer_of(id) {
-                Some(offer) => self.acceptances.insert(offer, false),
-                None => self
-                    .outgoing
-                    .push((id.number, Write::new(AcceptOffer { id }.into(), None).into())),
+            if let Some(offer) = store.waiters().offer_of(id) {
+                self.acceptances.insert(offer);
             }
         }
     }
 
     /// Returns `false` if no client of this process wants an offer to this waiter.
-    pub(super) fn start_accepting(&mut self, store: &Store, id: WaiterId) -> bool {
+    fn start_accepting(&mut self, store: &Store, id: WaiterId) -> bool {
         let phase = self.waiters.get(&id.number).map(|waiter| waiter.phase);
         if id == self.registrations.id(id.number)
             && matches!(phase, Some(Phase::Registered | Phase::Withdrawing | Phase::Held))
@@ -439,10 +432,7 @@ impl Blocked {
         for (number, index) in ended {
             self.on_withdrawn(store, now, number, index);
         }
-        let (own, state) = (
-            &mut self.registrations,
-            (store.level(), store.waiters().counts().evictions),
-        );
+        let (own, evictions) = (&mut self.registrations, store.waiters().counts().evictions);
         if own.sync_at.take_if(|at| *at <= now).is_some() && !own.unsynced.is_empty() {
             self.last_id += 1;
             own.syncs.insert(
@@ -452,8 +442,8 @@ impl Blocked {
             self.outgoing
                 .push((self.last_id, Task::barrier(ReadMode::Quorum)));
         }
-        if own.reconcile_at.is_some_and(|at| at <= now) || own.reconciled != state {
-            (own.reconcile_at, own.reconciled) = (None, state);
+        if own.reconcile_at.is_some_and(|at| at <= now) || own.reconciled != evictions {
+            (own.reconcile_at, own.reconciled) = (None, evictions);
             self.reconcile(store, now);
         }
     }
@@ -471,7 +461,7 @@ impl Blocked {
         waiter.is_registered = index.is_none_or(|index| index > store.applied());
         let is_empty = waiter.has_blocked && !waiter.command.is_ready(store);
         let own = &mut self.registrations;
-        if is_empty && waiter.interruption.is_some() && waiter.may_be_moved_for(store) {
+        if is_empty && waiter.interruption.is_some() && waiter.may_be_moved_for() {
             if let Some(index) = index {
                 own.awaited.insert(number, index);
                 return;
@@ -501,7 +491,7 @@ impl Blocked {
                 {
                     own.arrived.entry(*number).or_insert(Some(0));
                 }
-                Phase::Waiting if waiter.command.is_ordered(store) => local.push(*number),
+                Phase::Waiting if waiter.command.is_ordered => local.push(*number),
                 _ => {}
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::{Blocking, DbIndex, FeatureLevel, History, Note, Pool, Store};
+use crate::kv::{Blocking, DbIndex, History, Note, Pool, Store};
 use crate::node::api::{LinkedWait, Permit};
 use crate::node::context::APPLY_WRITTEN_BYTES;
 
@@ -21,6 +21,8 @@ pub struct Command {
     pub link: Option<Arc<LinkedWait>>,
     /// Whether it may take an element only while this node leads.
     pub is_pinned: bool,
+    /// Whether it waits in the cluster's table: see [`Command::can_be_ordered`].
+    pub is_ordered: bool,
 }
 
 impl Command {
@@ -41,9 +43,10 @@ impl Command {
             .max(whole_ms.min(1))
     }
 
-    /// Whether it waits in the cluster's table.
-    pub(super) fn is_ordered(&self, store: &Store) -> bool {
-        is_ordered(&*self.op, store)
+    /// Whether it takes elements, and fits into a call to the leader.
+    pub fn can_be_ordered(op: &dyn Blocking) -> bool {
+        let fits = |pool: Pool| op.size_hint() + pool.name().len() * op.sources().len() <= CALL_BYTES;
+        op.consumes().is_some_and(|taken| fits(taken.pool))
     }
 
     /// See [`crate::kv::Db::offer_ahead_of`].
@@ -55,17 +58,6 @@ impl Command {
     pub(super) fn is_ready(&self, store: &Store) -> bool {
         self.op.first_ready(store.db(self.db)).is_some()
     }
-
-    /// The same for an element that is not reserved for another waiter.
-    pub(super) fn has_unreserved(&self, store: &Store) -> bool {
-        store.db(self.db).first_unreserved(&*self.op).is_some()
-    }
-}
-
-/// Whether a command waits in the cluster's table.
-fn is_ordered(op: &dyn Blocking, store: &Store) -> bool {
-    let fits = |pool: Pool| op.size_hint() + pool.name().len() * op.sources().len() <= CALL_BYTES;
-    store.level() >= FeatureLevel::V4 && op.consumes().is_some_and(|taken| fits(taken.pool))
 }
 
 /// Identifies a queue.
@@ -194,19 +186,11 @@ impl Queues {
             .is_none_or(|claim| store.db(claim.source.db).revision(&claim.source.key) != claim.revision)
     }
 
-    /// The first waiter of a queue, if there is an element for it that is neither claimed nor reserved.
+    /// The first waiter of a queue, if there is an element for it that is not claimed.
     pub(super) fn next_in_line(&self, store: &Store, source: &Source) -> Option<u64> {
         let queue = self.by_key.get(&source.db)?.get(&source.key)?.get(&source.line)?;
         let (id, command) = queue.waiting.first_key_value()?;
-        let db = store.db(source.db);
-        let reserved = db.reserved(&**command, &source.key);
-        // A command that cannot get a reservation of its own would not learn that another has ended.
-        let taken = queue.claimed
-            + if reserved > 0 && is_ordered(&**command, store) {
-                reserved
-            } else {
-                0
-            };
+        let (db, taken) = (store.db(source.db), queue.claimed);
         (command.available(db, &source.key, taken + 1) > taken).then_some(*id)
     }
 

@@ -6,7 +6,7 @@
 //! before it transfers leadership. After a failover their nodes register them again, and a write may come first. Only a
 //! group read is logged at once, because that resets its consumer's idle time.
 //!
-//! From feature level 6, other commands can see an offer that is undone, so the leader makes few to a failed node. It
+//! Other commands can see an offer that is undone, so the leader makes few to a failed node. It
 //! gives up a silent node's waits before that node does, and those of a failed leader before the first write of its
 //! term.
 //!
@@ -20,12 +20,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::reserving::Reserving;
 use super::slow_nodes::SlowNodes;
 use super::takings::{Takings, propose};
 use crate::kv::{
-    Code, FeatureLevel, Note, OfferId, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId,
-    Write,
+    Code, Note, OfferId, Reply, UpdateWaiters, WAITER_BYTES, Waiter, WaiterChanges, WaiterId, Write,
 };
 use crate::node::cluster::Space;
 use crate::node::context::{APPLY_WRITTEN_BYTES, Context, OpenLog};
@@ -33,10 +31,6 @@ use crate::raft::{Index, NodeId, Ticks};
 
 /// Deferred changes of this size are logged at once. At twice the size, the leader rejects further ones.
 const DEFERRED_BYTES: usize = APPLY_WRITTEN_BYTES as usize;
-
-/// How long a node has to accept an offer at feature level 4, where undoing one can reorder a queue. From level 5 it
-/// has an election timeout. The leader notices an overdue offer within twice that time.
-const LEVEL_4_OFFER_MS: u64 = 2000;
 
 /// The pause after the log has rejected an update.
 const RETRY_MS: u64 = 20;
@@ -57,7 +51,6 @@ pub struct Registrar {
     offers: BTreeMap<u64, Offers>,
     slow_nodes: SlowNodes,
     takings: Takings,
-    reserving: Reserving,
     /// The last leader that this node has known.
     last_leader: Option<NodeId>,
 }
@@ -134,18 +127,7 @@ impl Registrar {
     /// Whether [`Self::advance`] has nothing to do.
     #[inline]
     pub fn is_idle(&self, cx: &Context) -> bool {
-        self.deferred.is_none()
-            && cx.store.waiters().is_empty()
-            && self.reserving.is_idle()
-            && self.takings.is_idle()
-    }
-
-    /// Whether the write may find elements that are reserved at the end of the log, because its keys have waiters.
-    #[inline]
-    pub fn concerns(&self, cx: &Context, write: &Write) -> bool {
-        !(cx.store.waiters().is_empty() && self.reserving.is_idle())
-            && cx.log_level() == FeatureLevel::V5
-            && self.reserving.has_waiters_for(cx, write)
+        self.deferred.is_none() && cx.store.waiters().is_empty() && self.takings.is_idle()
     }
 
     /// Call it in each iteration, and before each write.
@@ -168,16 +150,10 @@ impl Registrar {
         let has_unapplied = cx.store.applied() + 1 < cx.raft.log().last().index.0;
         if cx.raft.is_leader()
             && !cx.raft.was_elected_by_transfer()
-            && cx.log_level() >= FeatureLevel::V6
             && (has_unapplied || cx.store.waiters().of_node(node).next().is_some())
         {
             deferred(&mut self.deferred, cx).evicted.insert(node);
         }
-    }
-
-    /// See [`super::Blocked::accept_early`].
-    pub fn accept_early(&mut self, id: OfferId) {
-        self.reserving.early.insert(id);
     }
 
     /// Accepts an offer for a link of this node.
@@ -194,11 +170,11 @@ impl Registrar {
 
     /// Whether all deferred changes are those of polling waiters, which a write without an effect may precede.
     #[inline]
-    pub fn defers_only_polls(&self, cx: &Context) -> bool {
+    pub fn defers_only_polls(&self) -> bool {
         let can_wait = |deferred: &Deferred| {
             deferred.due.is_none() && deferred.evicted.is_empty() && deferred.cancelled.is_empty()
         };
-        self.deferred.as_ref().is_some_and(can_wait) && cx.store.level() >= FeatureLevel::V6
+        self.deferred.as_ref().is_some_and(can_wait)
     }
 
     /// The nodes that have recently been slow to accept their offers.
@@ -307,15 +283,12 @@ impl Registrar {
             };
             return;
         }
-        if !self.reserving.is_idle() {
-            self.reserving.forget_applied(cx);
-        }
         self.watch_nodes(cx, is_connected);
         if let Some(deferred) = &self.deferred {
             self.takings
                 .forget(|id| deferred.cancelled.contains(&id) || deferred.evicted.contains(&id.node));
         }
-        self.takings.advance(cx, space, &mut self.reserving.early);
+        self.takings.advance(cx, space);
         let Some(deferred) = &mut self.deferred else {
             return;
         };
@@ -371,9 +344,6 @@ impl Registrar {
             self.evictions
                 .retain(|node, _| cx.raft.membership().contains(NodeId(*node)));
         }
-        if with_added && cx.log_level() == FeatureLevel::V5 {
-            self.reserving.on_logged(deferred.added.values(), index);
-        }
         if !(deferred.evicted.is_empty() && deferred.cancelled.is_empty()) {
             // Any node may have a command that waits behind an undone offer.
             cx.raft.hasten_commit(index);
@@ -423,8 +393,8 @@ impl Registrar {
         ids.map(|id| id.node).min()
     }
 
-    /// Tells a node of its new offers, and returns whether one is overdue. The time counts from when this leader has
-    /// applied the offer, so that slow entries before it do not count.
+    /// Tells a node of its new offers, and returns whether one is overdue. The node has an election timeout from when
+    /// this leader has applied the offer, so that slow entries before it do not count.
     fn watch_offers(&mut self, cx: &mut Context, node: u64) -> bool {
         let mut made = cx.store.waiters().offers_to(node);
         let Some((oldest, _)) = made.find(|(_, id)| !self.takings.is_accepted(cx, *id)) else {
@@ -433,21 +403,13 @@ impl Registrar {
         let newest = made.next_back().map_or(oldest, |(index, _)| index);
         drop(made);
         self.slow_nodes.on_awaited(node, oldest, cx.now.ticks);
-        let (offers, keeps_order) = (
-            self.offers.entry(node).or_default(),
-            cx.store.level() >= FeatureLevel::V5,
-        );
-        if keeps_order && cx.raft.is_silent(NodeId(node)) {
+        let offers = self.offers.entry(node).or_default();
+        if cx.raft.is_silent(NodeId(node)) {
             return true;
         }
         cx.raft.announce_commit(NodeId(node), Index(newest));
         if offers.awaited < oldest {
-            let offer_ms = if keeps_order {
-                cx.raft.election_timeout_ms()
-            } else {
-                LEVEL_4_OFFER_MS
-            };
-            (offers.awaited, offers.due) = (newest, cx.now.ticks.after(offer_ms));
+            (offers.awaited, offers.due) = (newest, cx.now.ticks.after(cx.raft.election_timeout_ms()));
         }
         if cx.now.ticks < offers.due {
             offers.log_end = cx.raft.log().last().index.0;
@@ -469,7 +431,7 @@ fn may_give_up(cx: &Context, node: NodeId) -> bool {
         .raft
         .progress_of(node)
         .map(|progress| cx.now.ticks.since(progress.last_response));
-    cx.store.level() >= FeatureLevel::V6 && silent_ms.is_some_and(|ms| ms >= limit_ms)
+    silent_ms.is_some_and(|ms| ms >= limit_ms)
 }
 
 fn deferred<'a>(slot: &'a mut Option<Deferred>, cx: &Context) -> &'a mut Deferred {

@@ -1,4 +1,4 @@
-//! The leader logs the entries that settle accepted offers, or at feature level 5 take reserved elements.
+//! The leader logs the entries that settle accepted offers.
 //!
 //! The acceptances of different nodes arrive in any order. One waits here until those of the earlier offers on its keys
 //! are in the log, so a row of offers settles in one round trip. The nodes repeat their acceptances to a new leader.
@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::kv::{Note, OfferId, SettleOffer, TakeReserved, Waiter, WaiterId, Write};
+use crate::kv::{Note, OfferId, SettleOffer, Waiter, WaiterId, Write};
 use crate::node::cluster::Space;
 use crate::node::context::{Context, OpenLog};
 use crate::node::requests::disk_error;
@@ -19,7 +19,7 @@ pub(super) struct Takings {
     accepted: BTreeSet<OfferId>,
     /// For those of them that links have accepted.
     notes: BTreeMap<OfferId, Arc<Note>>,
-    /// Not applied yet, with the indexes of their entries. An offer of level 6 has its waiter.
+    /// Not applied yet, with the indexes of their entries and their waiters.
     logged: BTreeMap<OfferId, (Index, Option<Waiter>)>,
 }
 
@@ -54,8 +54,7 @@ impl Takings {
         self.notes.retain(|id, _| !is_removed(id.waiter));
     }
 
-    /// The `early` reservations follow no other. Those that are logged leave the set.
-    pub(super) fn advance(&mut self, cx: &mut OpenLog, space: &Space, early: &mut BTreeSet<OfferId>) {
+    pub(super) fn advance(&mut self, cx: &mut OpenLog, space: &Space) {
         self.logged.retain(|_, (index, waiter)| {
             let is_applied = index.0 <= cx.store.applied();
             if is_applied
@@ -68,7 +67,7 @@ impl Takings {
             }
             !is_applied
         });
-        for id in self.accepted.union(early).copied().collect::<Vec<_>>() {
+        for id in self.accepted.clone() {
             let (waiters, is_applied) = (cx.store.waiters(), id.index <= cx.store.applied());
             let note = self.notes.get(&id).cloned();
             let is_unlinked = note
@@ -77,11 +76,8 @@ impl Takings {
             let is_void = is_unlinked || self.logged.contains_key(&id) || is_applied && !waiters.is_open(id);
             let is_taken = |before| self.logged.contains_key(&before);
             let is_next = is_applied && waiters.offers_before(id.waiter).all(is_taken);
-            if !is_void && (is_next || early.contains(&id)) {
-                let (mutation, waiter) = match is_applied && waiters.reservation_of(id.waiter).is_none() {
-                    true => (SettleOffer { id }.into(), waiters.waiter(id.waiter).cloned()),
-                    false => (TakeReserved { id }.into(), None),
-                };
+            if !is_void && is_next {
+                let (mutation, waiter) = (SettleOffer { id }.into(), waiters.waiter(id.waiter).cloned());
                 let Some(index) = propose(cx, space, &Write::new(mutation, None).with_note(note)) else {
                     return;
                 };
@@ -93,7 +89,6 @@ impl Takings {
             }
             self.accepted.remove(&id);
             self.notes.remove(&id);
-            early.remove(&id);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Drives [`Blocked`] against a store at feature level 3, with control over when its tasks complete.
+//! Drives [`Blocked`] with commands that stay out of the cluster's table, and controls when its tasks complete.
 
 use super::*;
 use crate::kv::{Budget, DbIndex, FeatureLevel, Mutation, Statement};
@@ -61,7 +61,7 @@ impl Client {
 impl Node {
     fn new() -> Node {
         Node {
-            store: Store::at_level(FeatureLevel::V3),
+            store: Store::at_level(FeatureLevel::LATEST),
             feeds: Feeds::new(0),
             blocked: Blocked::new(NodeId(1), 1),
             now: Ticks(0),
@@ -84,6 +84,7 @@ impl Node {
             Command {
                 link: None,
                 is_pinned: false,
+                is_ordered: false,
                 db: self.db,
                 op: command,
                 permit: None,

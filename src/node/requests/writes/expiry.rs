@@ -1,4 +1,4 @@
-//! When a forwarded write expires. Needs feature level 8.
+//! When a forwarded write expires.
 //!
 //! A write can wait in a peer connection for longer than its node waits for it. By then its client may have resent it
 //! and written newer values. So it carries its deadline, as a reading of the *leader's* monotonic clock: the one in the
@@ -13,16 +13,12 @@
 //!
 //! A node that ends its service gives up before the deadline. It then aborts the connection instead.
 
-use crate::kv::FeatureLevel;
 use crate::node::context::Context;
 use crate::raft::{NodeId, Ticks};
 
 /// The time on the leader's clock after which it must not take a write with this deadline.
 #[inline]
 pub(super) fn expires_at(cx: &Context, leader: NodeId, deadline: Ticks) -> Option<Ticks> {
-    if cx.store.level() < FeatureLevel::V8 {
-        return None;
-    }
     cx.peers
         .received(leader)?
         .ticks(cx.postponed(deadline).max(deadline))

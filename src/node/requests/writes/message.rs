@@ -23,11 +23,9 @@ use crate::raft::{Index, Ticks};
 const WRITE: u8 = 70;
 const CLOSE: u8 = 71;
 const RETURNED: u8 = 72;
-/// From feature level 3.
 const SKIPPABLE: u8 = 73;
-/// From feature level 5.
+/// Release 0.1.7 sends it for some skippable writes.
 const LONE_SCRIPT: u8 = 74;
-/// From feature level 8.
 const EXPIRING: u8 = 75;
 const PINNED: u8 = 76;
 
@@ -61,8 +59,6 @@ pub enum WriteKind {
     Logged,
     /// It needs no entry if it changes nothing. It has scripts, or its sender expects it to change nothing.
     Skippable,
-    /// The same for a script whose client has the replies to all its earlier requests.
-    LoneScript,
 }
 
 impl WriteKind {
@@ -102,7 +98,6 @@ impl Header {
         let kind = match self.kind {
             WriteKind::Logged => WRITE,
             WriteKind::Skippable => SKIPPABLE,
-            WriteKind::LoneScript => LONE_SCRIPT,
         };
         let mut out = Vec::with_capacity(USUAL_BYTES);
         if let Some(time) = expires_at {
@@ -140,7 +135,7 @@ impl StreamRequest {
                         is_pinned,
                         kind: match kind {
                             SKIPPABLE => WriteKind::Skippable,
-                            LONE_SCRIPT => WriteKind::LoneScript,
+                            LONE_SCRIPT => WriteKind::Skippable,
                             _ => WriteKind::Logged,
                         },
                     },
@@ -217,7 +212,7 @@ mod tests {
             stream,
             offset: 3,
             position: 4,
-            kind: WriteKind::LoneScript,
+            kind: WriteKind::Skippable,
         };
         for (expires_at, header_bytes) in [(None, 33), (Some(Ticks(5)), 42)] {
             let write = header.encode_with(&Command::FlushAll.into(), expires_at);

@@ -1,4 +1,4 @@
-//! Delivers each write exactly once and in order, across leader changes and lost connections. Needs feature level 2.
+//! Delivers each write exactly once and in order, across leader changes and lost connections.
 //!
 //! A node sends its clients' writes in a *stream*, which is bound to one leader and one term. The leader may be the
 //! node itself. It appends a stream's writes in order and without gaps, and tags each forwarded entry with its sender.
@@ -25,9 +25,6 @@
 //!
 //! Two kinds of write change data only on their own node, while it leads, because their clients resend them to the
 //! next leader: those of a proxy's link, and those that are *pinned* in Sentinel mode.
-//!
-//! A node uses streams from its start, before it has replayed its log. It stops only if the cluster turns out not to
-//! support them, and then sends the parked writes in order without one.
 
 mod expiry;
 mod inbound;
@@ -39,14 +36,14 @@ mod returns;
 
 pub use inbound::InboundStreams;
 pub use message::{Header, StreamRequest, StreamResponse, WriteKind};
-pub use own::{DirectWrites, OwnWrites};
+pub use own::OwnWrites;
 pub use parked::ParkedWrites;
 
 use std::sync::Arc;
 
 use crate::kv::{OriginTag, Write};
 use crate::node::api::Stamp;
-use crate::node::context::{Context, Origin};
+use crate::node::context::Context;
 use crate::raft::{Term, Ticks};
 
 /// A write that has reached the leader.
@@ -95,8 +92,6 @@ pub enum Proposer<C> {
     Own(u64),
     /// A peer's stream of this term.
     Peer(C, Term, Header),
-    /// A node that is still at feature level 1.
-    Direct(Origin<C>),
 }
 
 impl<C> Proposer<C> {
@@ -107,7 +102,7 @@ impl<C> Proposer<C> {
                 sender: header.stream.sender,
                 position: header.position,
             }),
-            Proposer::Own(_) | Proposer::Direct(_) => None,
+            Proposer::Own(_) => None,
         }
     }
 }

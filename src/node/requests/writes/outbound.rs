@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::expiry::expires_at;
 use super::message::{Header, StreamId, StreamResponse, WriteKind};
 use super::returns::{Abandoned, Returns};
-use crate::kv::{Code, FeatureLevel, Reply, Write};
+use crate::kv::{Code, Reply, Write};
 use crate::node::api::{Answers, Stamp};
-use crate::node::cluster::{Forward, check_size, lower_for};
+use crate::node::cluster::{check_size, is_readable_by};
 use crate::node::context::{Context, Host, Local, Service};
 use crate::node::links::link_closed;
 use crate::node::requests::errors::{covered_by_snapshot, never_sent, not_master, unconfirmed, unknown};
@@ -49,9 +49,7 @@ impl Pending {
             // Its client must move, and can resend it only if nothing after a rejected write has run.
             false if self.was_on_leader => false,
             // A replica runs scripts that only read, and the leader finds out whether this is one.
-            false => {
-                mutation.has_script() && !mutation.is_oversized() && cx.store.level() >= FeatureLevel::V8
-            }
+            false => mutation.has_script() && !mutation.is_oversized(),
         };
         (!may_go_on).then(not_master)
     }
@@ -203,18 +201,17 @@ impl Outbound {
             is_pinned: pending.write.is_pinned(),
         };
         let expiry = expires_at(cx, self.leader, pending.deadline);
-        let request = match lower_for(cx, self.leader, &pending.write)? {
-            Forward::Unchanged if pending.write.mutation().is_oversized() => {
-                let Some(request) = self.encode_in_background(cx, header, expiry, pending, host) else {
-                    return Ok(false);
-                };
-                request
-            }
-            Forward::Unchanged => header.encode_with(&pending.write, expiry),
-            Forward::Lowered(write) => header.encode_with(&write, expiry),
-            Forward::Wait => return Ok(false),
+        if !is_readable_by(cx, self.leader, &pending.write)? {
+            return Ok(false);
+        }
+        let request = match pending.write.mutation().is_oversized() {
+            true => self.encode_in_background(cx, header, expiry, pending, host),
+            false => Some(header.encode_with(&pending.write, expiry)),
         };
-        check_size(cx, request.len(), Some(self.leader))?;
+        let Some(request) = request else {
+            return Ok(false);
+        };
+        check_size(request.len())?;
         let deadline = pending.deadline.after(cx.delay_max_ms());
         Ok(host.call(self.leader, self.term, number, request, deadline))
     }

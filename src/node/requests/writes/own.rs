@@ -9,9 +9,8 @@ use super::message::{StreamId, StreamResponse, WriteKind};
 use super::outbound::{Outbound, Pending};
 use super::returns::Returns;
 use super::{ParkedWrites, Proposal, Proposer};
-use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
+use crate::kv::{Code, OriginTag, Reply, Write};
 use crate::node::api::{Answers, Stage, Stages, abandoned_write};
-use crate::node::cluster::is_held_below;
 use crate::node::context::{Context, Host, Local};
 use crate::node::requests::errors::{never_sent, removed, too_many_parked};
 use crate::node::requests::read_queue::WriteProgress;
@@ -23,28 +22,6 @@ use crate::transport::CallError;
 const TIMELY_BYTES: usize = 4 << 20;
 const SLOW_BYTES_PER_MS: usize = 8 << 10;
 
-/// How this node sends writes to the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mode {
-    /// After a start, the applied state may be at a lower feature level than the cluster. Writes use streams meanwhile,
-    /// which a leader at level 1 returns.
-    Tentative,
-    /// Without streams, until the level has risen and these writes are complete. Once it has risen, later writes are
-    /// parked, unless this node leads and has all the earlier ones in its queue.
-    Direct,
-    Streams,
-}
-
-/// Where the writes that this node's clients sent without a stream wait.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DirectWrites {
-    None,
-    /// All are in this leader's queue, which keeps later writes behind them.
-    Queued,
-    /// Some are parked, forwarded or in the log.
-    Pending,
-}
-
 /// Numbers the writes by arrival. They take effect in the order of these positions, or not at all.
 #[derive(Debug)]
 pub struct OwnWrites {
@@ -53,9 +30,6 @@ pub struct OwnWrites {
     next_position: u64,
     /// The deadline of the latest write. The next one commits after it, so it gets at least as long.
     last_deadline: Ticks,
-    mode: Mode,
-    /// Whether the level has risen, and only [`DirectWrites::Queued`] delays [`Mode::Streams`].
-    follows_queue: bool,
     stream: Option<Outbound>,
     /// The writes that wait for an open stream, or for the end of a hold. They follow those in `stream`.
     parked: ParkedWrites<Pending>,
@@ -82,8 +56,6 @@ impl OwnWrites {
             returns: Returns::new(sender),
             next_position: 0,
             last_deadline: Ticks(0),
-            mode: Mode::Tentative,
-            follows_queue: false,
             stream: None,
             parked: ParkedWrites::new(),
             is_held: false,
@@ -101,25 +73,6 @@ impl OwnWrites {
 
     pub fn len(&self) -> usize {
         self.parked.len() + self.stream.as_ref().map_or(0, Outbound::len)
-    }
-
-    pub fn is_active(&self) -> bool {
-        self.mode == Mode::Streams
-    }
-
-    /// Whether a new write must be passed to [`submit`](Self::submit). Otherwise it is sent without a stream.
-    #[inline]
-    pub fn accepts(&self, cx: &Context) -> bool {
-        cx.store.level() >= FeatureLevel::V2 || self.mode == Mode::Tentative
-    }
-
-    /// Removes the next write that was accepted before the cluster turned out to be at feature level 1.
-    pub fn pop_direct(&mut self, cx: &Context) -> Option<Pending> {
-        if self.accepts(cx) {
-            None
-        } else {
-            self.parked.pop_front()
-        }
     }
 
     pub fn next_position(&self) -> u64 {
@@ -247,8 +200,7 @@ impl OwnWrites {
     /// Starts a stream if there is none. Returns whether the stream takes writes now.
     #[inline]
     fn open_stream(&mut self, cx: &mut Context) -> bool {
-        let may_stream = |(_, leader): &(Term, NodeId)| self.is_active() || self.may_try_stream(cx, *leader);
-        let Some(target) = cx.leader_in_term().filter(may_stream) else {
+        let Some(target) = cx.leader_in_term() else {
             return false;
         };
         let is_backing_off = self.backoff.is_some_and(|(tried, _)| tried == target);
@@ -260,16 +212,6 @@ impl OwnWrites {
             Outbound::new(StreamId { sender, number }, target)
         });
         stream.is_open(cx)
-    }
-
-    /// Only a leader that has named its release can decode the requests of a stream.
-    #[cold]
-    fn may_try_stream(&self, cx: &Context, leader: NodeId) -> bool {
-        let is_leader = leader == cx.raft.id();
-        is_leader && self.follows_queue
-            || self.mode == Mode::Tentative
-                && (is_leader || cx.peers.release(leader).is_some())
-                && !is_held_below(cx, FeatureLevel::V2)
     }
 
     /// Adds the oldest unsent write to the open stream, or else parks it.
@@ -441,7 +383,7 @@ impl OwnWrites {
     }
 
     /// Parks the writes of a stream that has ended, and runs the timers.
-    pub fn advance(&mut self, cx: &mut Context, direct: impl Fn() -> DirectWrites, host: &mut impl Host) {
+    pub fn advance(&mut self, cx: &mut Context, host: &mut impl Host) {
         let now = cx.now.ticks;
         self.backoff.take_if(|(_, until)| *until <= now);
         for write in self
@@ -466,38 +408,10 @@ impl OwnWrites {
                 self.parked.push_front(pending);
             }
         }
-        if !self.is_active() {
-            self.choose_mode(cx, direct);
-        }
         if cx.raft.leader().is_none() && cx.raft.is_removed() {
             self.fail_parked(Ticks(u64::MAX), removed);
         }
         self.fail_parked(cx.overdue(), || never_sent(cx));
-    }
-
-    fn choose_mode(&mut self, cx: &Context, direct: impl Fn() -> DirectWrites) {
-        if cx.store.level() >= FeatureLevel::V2 {
-            let direct = direct();
-            self.follows_queue = direct == DirectWrites::Queued;
-            if direct == DirectWrites::None {
-                self.mode = Mode::Streams;
-            }
-        } else if self.mode == Mode::Tentative && self.len() == self.parked.len() && self.is_at_level_1(cx) {
-            (self.mode, self.stream) = (Mode::Direct, None);
-        }
-    }
-
-    /// A member that is down can hold the level back too. The leader then returns writes, and no committed entry that
-    /// this node knows of raises the level.
-    fn is_at_level_1(&self, cx: &Context) -> bool {
-        let is_returned = self
-            .backoff
-            .is_some_and(|(tried, _)| Some(tried) == cx.leader_in_term());
-        // The state may come from a snapshot of this term, after which no entry was applied.
-        let applied = Index(cx.store.applied());
-        let is_current =
-            cx.raft.log().term_at(applied) == Some(cx.raft.term()) && applied >= cx.raft.commit_index();
-        is_returned && is_current
     }
 
     pub fn stop(&mut self, cx: &Context, host: &mut impl Host) {

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
+use crate::base::limits::PARKED_MAX_BYTES;
 use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::kv::Write;
 use crate::node::context::Context;
-use crate::node::requests::pending::PARKED_MAX_BYTES;
 
 /// Parked writes outlive their connection and its buffer budget, so they are counted here.
 #[derive(Debug)]
@@ -38,10 +38,6 @@ impl<T: AsRef<Write>> ParkedWrites<T> {
     pub fn has_capacity(&self, cx: &Context) -> bool {
         let later_bytes = self.bytes - self.items.front().map_or(0, |(_, bytes)| *bytes);
         self.bytes < PARKED_MAX_BYTES && later_bytes < cx.memory.ledger().queue_share(self.bytes)
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.items.iter().map(|(item, _)| item)
     }
 
     pub fn front(&self) -> Option<&T> {

@@ -1,4 +1,4 @@
-//! Returns the elements of pops whose replies this node never sent. Needs feature level 6.
+//! Returns the elements of pops whose replies this node never sent.
 //!
 //! There are two sources: a pop that commits after it has timed out, and a connection that ends before its reply. Only
 //! this process knows of either, so unlike `redeliver-keys` this costs no entry for other pops, and does not survive a
@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::ParkedWrites;
 use crate::base::limits::PARKED_MAX_BYTES;
-use crate::kv::{Code, FeatureLevel, OriginTag, Reply, Write};
+use crate::kv::{Code, OriginTag, Reply, Write};
 use crate::node::api::{Answer, Answers, Outcome};
 use crate::node::context::{Context, Local};
 use crate::node::requests::router::RETRY_MS;
@@ -110,9 +110,6 @@ impl Returns {
 
     /// Takes the result of [`Write::undo_pop`]. Call it in the order of the pops.
     pub fn push(&mut self, cx: &mut Context, undo: Write) {
-        if cx.store.level() < FeatureLevel::V6 {
-            return;
-        }
         if self.due.len() >= cx.options.max_pending || self.due.bytes() >= PARKED_MAX_BYTES {
             return tracing::warn!(
                 "too many unsent pops are waiting to be returned; the elements of one are lost"

@@ -5,7 +5,7 @@
 //! faults, the full cache must take every write, also a burst that has waited behind a script.
 
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, FeatureLevel, Reply};
+use raftline::kv::{Code, Reply};
 use raftline::raft::Index;
 
 use super::{Event, MS, Mark, World};
@@ -53,19 +53,15 @@ pub struct Cache {
     value_bytes: u64,
     /// The attempts to make the database a cache, until one succeeds.
     settings: Option<Vec<Pending>>,
-    /// Each with whether an outdated node lacked the feature level when it was sent.
-    writes: Vec<(Pending, bool)>,
+    writes: Vec<Pending>,
 }
 
 impl Cache {
-    /// One run in three has a cache, if its feature level allows one. That raises a `max_pending` too low for the
+    /// One run in three has a cache. That raises a `max_pending` too low for the
     /// burst.
     pub fn new(seed: u64, setup: &mut Setup) -> Cache {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"eviction"));
-        let is_used = rng.one_in(3)
-            && setup
-                .max_feature_level
-                .is_none_or(|level| level >= FeatureLevel::V4.0);
+        let is_used = rng.one_in(3);
         if is_used {
             setup.max_pending = setup.max_pending.max(BURST_PENDING);
         }
@@ -145,7 +141,6 @@ impl World {
         // The readiness scenario writes more than the limit.
         self.cache.is_used &= self.readiness.apply_written_bytes().is_none();
         if self.has_cache() {
-            self.cache.has_maxmemory &= self.setup.max_feature_level.is_none();
             self.cache.limit(&mut self.setup);
             self.setup.execution_limits = Some((EXECUTION_BYTES, self.setup.request_timeout_ms * 3 / 2));
             self.start_cache_client();
@@ -185,28 +180,13 @@ impl World {
                     has_ttl,
                 ),
             );
-            self.cache
-                .writes
-                .push((pending, self.has_outdated_node_below_level_4()));
+            self.cache.writes.push(pending);
             if self.cache.resident_limit_bytes > 0 {
                 // Its node tells the others of this read.
                 self.submit(id, Request::from("STRLEN 0").in_database(DB));
             }
         }
         self.at(self.lull_until.max(self.now + pause_us), Event::FillCache);
-    }
-
-    /// A leader that is cut off, or a removed node that still follows it, may not know that its successor has raised
-    /// the level.
-    fn has_outdated_node_below_level_4(&self) -> bool {
-        let mut machines = self
-            .nodes
-            .values()
-            .filter_map(|node| Some(node.process.as_ref()?.machine()));
-        machines.any(|machine| {
-            let is_outdated = machine.raft().leader().is_some() && machine.raft().term() < self.newest_term();
-            is_outdated && machine.versions().level < FeatureLevel::V4
-        })
     }
 
     fn submit_long_script(&mut self, id: u64) {
@@ -240,14 +220,13 @@ impl World {
             keys.len()
         );
         let mut written: usize = 0;
-        for (key, (pending, has_outdated_node)) in self.cache.writes.iter().enumerate() {
+        for (key, pending) in self.cache.writes.iter().enumerate() {
             match pending.reply() {
                 Some(Reply::List(_)) => written += 1,
                 Some(Reply::Error(error)) if error.code != Code::UnknownResult => {
                     assert!(
                         TEMPORARY.contains(&error.code)
-                            || error.code == Code::Oom && self.setup.resident_limit_bytes > 0
-                            || *has_outdated_node && error.text.contains("needs feature level"),
+                            || error.code == Code::Oom && self.setup.resident_limit_bytes > 0,
                         "a cache makes space: write {key} got {error}"
                     );
                     assert!(
@@ -265,7 +244,7 @@ impl World {
     /// Fills the cache of a cluster that has settled, and then sends a burst behind a script. Returns how many of the
     /// keys that filled it were evicted.
     pub(super) fn check_full_cache(&mut self) -> usize {
-        if !self.has_cache() || self.readers.store().level() < FeatureLevel::V4 {
+        if !self.has_cache() {
             return 0;
         }
         self.stabilize_network();

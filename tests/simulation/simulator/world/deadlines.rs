@@ -5,7 +5,7 @@
 //! would end meanwhile too, but must not, because its renewal arrived in time.
 
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, FeatureLevel, Reply};
+use raftline::kv::{Code, Reply};
 
 use super::histories::{any_read, finds_key, parse};
 use super::{MS, Mark, World};
@@ -33,7 +33,7 @@ impl World {
     /// Runs the scenario in some runs. Returns the number of reads that were sent when the key was due.
     pub(super) fn check_deadlines(&mut self) -> usize {
         let mut rng = Rng::new(self.seed ^ u64::from_le_bytes(*b"deadline"));
-        if !rng.one_in(4) || self.readers.store().level() < FeatureLevel::V2 {
+        if !rng.one_in(4) {
             return 0;
         }
         self.stabilize_network();

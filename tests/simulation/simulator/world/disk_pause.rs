@@ -5,7 +5,7 @@
 //! as does that of a client that gives up and closes its connection.
 
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, FeatureLevel, Reply};
+use raftline::kv::{Code, Reply};
 
 use super::{MS, Mark, World};
 
@@ -25,7 +25,7 @@ impl World {
         // The list could be evicted, and a preferred voter could take over.
         let is_plain = self.setup.max_memory_bytes + self.setup.resident_limit_bytes == 0
             && self.nodes.values().all(|node| node.priority == 0);
-        if !rng.one_in(2) || !is_plain || self.readers.store().level() < FeatureLevel::V6 {
+        if !rng.one_in(2) || !is_plain {
             return;
         }
         self.allow_slow_entries(false);

@@ -14,7 +14,7 @@ impl World {
         world.setup = setup.clone();
         world.checker.elections = Elections::new(setup.drift_max_ppm);
         (world.time.is_synchronized, world.uneven.wrong_clock) = (true, None);
-        world.uneven.versions = setup.max_feature_level.map_or(Versions::Latest, Versions::Pinned);
+        world.uneven.versions = Versions::Latest;
         for id in world.ids() {
             let node = Node::new(id, &setup, node::first_membership(nodes), &mut world.rng);
             world.nodes.insert(id, node);
@@ -24,8 +24,7 @@ impl World {
         let network = &mut world.network;
         (network.may_stall, network.times_out, network.style.is_tcp) = (false, false, true);
         world.at(SWEEP_US, Event::Sweep);
-        let level = setup.max_feature_level.map_or(FeatureLevel::LATEST, FeatureLevel);
-        while !world.nodes[&1].is_leader() || world.readers.store().level() < level {
+        while !world.nodes[&1].is_leader() || world.readers.store().level() < FeatureLevel::LATEST {
             assert!(world.now < 60_000 * MS, "liveness: the cluster does not start");
             world.run_until(world.now + 500 * MS);
             world.call_node(1, Request::transfer(Some(1)));

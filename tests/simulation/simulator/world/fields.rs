@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, FeatureLevel, Reply};
+use raftline::kv::{Code, Reply};
 
 use super::{Event, MS, World};
 use crate::simulator::connection::Pending;
@@ -66,7 +66,7 @@ impl World {
 
     /// Runs when the cluster has settled. Returns the number of fields that have expired.
     pub(super) fn check_fields(&mut self) -> usize {
-        if self.fields.requests.is_empty() || self.readers.store().level() < FeatureLevel::V3 {
+        if self.fields.requests.is_empty() {
             return 0;
         }
         self.run_until(self.now + TTL_MAX_MS * MS);

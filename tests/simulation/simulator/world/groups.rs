@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, FeatureLevel, Reply};
+use raftline::kv::{Code, Reply};
 
 use super::{Event, MS, World};
 use crate::simulator::connection::Pending;
@@ -71,15 +71,13 @@ struct Stored {
     pending: BTreeMap<Id, (usize, usize)>,
     /// The entries that wait for the next reader, because their offers were undone.
     returned: BTreeSet<Id>,
-    /// Whether an entry can be pending for a waiter that never gets it, and can be claimed or trimmed meanwhile.
-    has_offers: bool,
 }
 
 impl Groups {
-    pub(super) fn new(seed: u64, has_streams: bool) -> Groups {
+    pub(super) fn new(seed: u64) -> Groups {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"consumer"));
         Groups {
-            is_chosen: has_streams && rng.one_in(4),
+            is_chosen: rng.one_in(4),
             rng,
             requests: Vec::new(),
             exists: false,
@@ -259,19 +257,12 @@ impl Groups {
         let delivered = known.range(..=stored.last_delivered).map(|(id, _)| id);
         let claimed = self.deliveries(Action::Claim);
         let was_undone = |id: &Id| {
-            stored.has_offers
-                && (stored.returned.contains(id)
-                    || claimed.contains_key(id)
-                    || !stored.entries.contains_key(id))
+            stored.returned.contains(id) || claimed.contains_key(id) || !stored.entries.contains_key(id)
         };
         let unseen: Vec<&Id> = delivered
             .filter(|id| !taken.contains_key(*id) && !was_undone(id))
             .collect();
-        let unknown_claims = if stored.has_offers {
-            self.unknown(Action::Claim)
-        } else {
-            0
-        };
+        let unknown_claims = self.unknown(Action::Claim);
         assert!(
             unseen.len() <= COUNT * (self.unknown(Action::Take) + unknown_claims),
             "consumer groups: no consumer received {unseen:?}"
@@ -297,7 +288,7 @@ impl Groups {
                 1 + claimed.get(id).copied().unwrap_or(0),
             );
             // A claim can be the first delivery of a returned entry.
-            let first = least - usize::from(stored.has_offers && !taken.contains_key(id));
+            let first = least - usize::from(!taken.contains_key(id));
             let is_owner = matches!(request.state, State::Unknown) || request.ids().any(|own| own == *id);
             assert!(
                 is_owner
@@ -355,7 +346,6 @@ impl World {
         if !self.groups.exists {
             return 0;
         }
-        let has_offers = self.readers.store().level() >= FeatureLevel::V4;
         let mut read = |command| words(&self.read_settled(command, 0, 0));
         let group = read("XINFO GROUPS q/stream");
         let field = group.iter().position(|word| word == "last-delivered-id");
@@ -368,7 +358,6 @@ impl World {
             entries: entries(&read("XRANGE q/stream - +")).into_iter().collect(),
             pending: held.into_iter().map(pending).collect(),
             returned: returned.iter().map(|row| Id::parse(&row[0])).collect(),
-            has_offers,
         };
         let known = self.groups.check_ids(&stored);
         self.groups.check_entries(&known, &stored);

@@ -12,7 +12,7 @@ mod tokens;
 use std::ops::RangeInclusive;
 
 use raftline::base::rng::Rng;
-use raftline::kv::{self, Code, FeatureLevel, Reply};
+use raftline::kv::{self, Code, Reply};
 use raftline::raft::{Index, Payload};
 use support::linearizable::Outcome;
 
@@ -64,7 +64,6 @@ struct Turn<'a> {
     /// It differs for each call.
     number: u64,
     now: u64,
-    level: FeatureLevel,
     rng: &'a mut Rng,
 }
 
@@ -82,21 +81,21 @@ struct Call {
     node: u64,
     sent_at: u64,
     is_blocking: bool,
-    /// Below level 2, a forwarded write does not survive the loss of its connection.
+    /// Whether its node had caught up. Otherwise a snapshot may hide the outcome of a write.
     survives_failover: bool,
     pending: Vec<Pending>,
     outcomes: Vec<Option<Outcome<Reply>>>,
 }
 
 impl Histories {
-    pub(super) fn new(seed: u64, has_streams: bool) -> Histories {
+    pub(super) fn new(seed: u64) -> Histories {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"recorded"));
         Histories {
             clients: Vec::new(),
             began_at: 0,
             first_call: 0,
             calls: 0,
-            queue: Queue::new(has_streams, &mut rng),
+            queue: Queue::new(&mut rng),
             has_hang_ups: rng.one_in(3),
             has_faults: rng.one_in(2),
             leases: Leases::default(),
@@ -177,13 +176,13 @@ impl World {
     }
 
     /// Starts new clients with empty histories. Their keys must not exist.
-    pub(super) fn restart_histories(&mut self, has_streams: bool) {
+    pub(super) fn restart_histories(&mut self) {
         self.histories.clients.iter_mut().for_each(Client::disconnect);
         self.histories = Histories {
             began_at: self.now,
             first_call: self.histories.calls,
             calls: self.histories.calls,
-            ..Histories::new(!self.seed, has_streams)
+            ..Histories::new(!self.seed)
         };
         self.begin_histories();
     }
@@ -193,8 +192,7 @@ impl World {
         if self.is_over || number == self.histories.first_call + CALLS_MAX {
             return;
         }
-        let level = self.readers.store().level();
-        let is_usable = level >= FeatureLevel::V2 && now >= self.lull_until;
+        let is_usable = now >= self.lull_until;
         let Some(connection) = is_usable.then(|| self.connect_caller(n, &ids)).flatten() else {
             return self.at(now + 20 * MS, Event::Call(n));
         };
@@ -205,7 +203,6 @@ impl World {
             client: n,
             number: number as u64,
             now,
-            level,
             rng,
         };
         let requests = match client.role {
@@ -396,7 +393,7 @@ fn is_temporary(error: &kv::Error) -> bool {
     matches!(
         error.code,
         Code::ClusterDown | Code::TryAgain | Code::Busy | Code::ReadOnly | Code::Oom
-    ) || error.text.contains("feature level")
+    )
 }
 
 /// A read gets one of the linearizable modes.

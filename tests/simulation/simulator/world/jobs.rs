@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{Code, FeatureLevel, Reply};
+use raftline::kv::{Code, Reply};
 use raftline::node::ReadMode;
 
 use super::redelivery::Redelivery;
-use super::{Event, MS, Mark, Versions, World};
+use super::{Event, MS, Mark, World};
 use crate::simulator::connection::{Connection, Pending, Terms, is_end};
 use crate::simulator::node::Setup;
 use crate::simulator::request::Request;
@@ -95,7 +95,7 @@ impl Jobs {
     pub(super) fn new(seed: u64, setup: &Setup) -> Jobs {
         let mut rng = Rng::new(seed ^ u64::from_le_bytes(*b"job list"));
         let queue = &QUEUES[rng.below(3) as usize];
-        let has_keys = setup.max_feature_level != Some(2) && queue.destination.is_none() && rng.one_in(3);
+        let has_keys = queue.destination.is_none() && rng.one_in(3);
         Jobs {
             queue,
             redelivery: match setup.is_at_least_once || has_keys {
@@ -327,13 +327,12 @@ impl World {
         received
     }
 
-    /// Whether a pop with an unknown outcome may have taken a job for good. From feature level 6, its node returns the
+    /// Whether a pop with an unknown outcome may have taken a job for good. Its node returns the
     /// job unless it has written the reply, has not seen the entry as a running member, or had too many to return.
     fn may_have_lost_job(&self, attempt: &Attempt) -> bool {
         let connection = &attempt.pending.connection;
         let process = self.nodes[&connection.node].process.as_ref();
-        self.uneven.versions != Versions::Latest
-            || connection.has_lost(b"job")
+        connection.has_lost(b"job")
             || !self.is_running(connection.node, connection.boot)
             || !self.has_always_been_member(connection.node)
             || self.nodes[&connection.node].disk.installed != attempt.installed
@@ -379,9 +378,6 @@ impl World {
         let request = parse(command, number, db).in_mode(ReadMode::Stale);
         match self.call_node(self.members()[0], request) {
             Some(reply @ Reply::List(_)) => reply,
-            Some(Reply::Error(_)) if db > 0 && self.readers.store().level() < FeatureLevel::V3 => {
-                Reply::List(Vec::new())
-            }
             other => panic!("queues: {command} got {other:?}"),
         }
     }

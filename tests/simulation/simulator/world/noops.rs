@@ -2,7 +2,7 @@
 //! faults. The other workloads rarely leave the log idle enough for that.
 
 use raftline::base::rng::Rng;
-use raftline::kv::{FeatureLevel, Reply};
+use raftline::kv::Reply;
 
 use super::histories::parse;
 use super::{MS, World};
@@ -17,7 +17,7 @@ const STEP_US: u64 = 40;
 impl World {
     pub(super) fn check_noops(&mut self) {
         let mut rng = Rng::new(self.seed ^ u64::from_le_bytes(*b"no-write"));
-        if rng.one_in(2) || self.readers.store().level() < FeatureLevel::V6 {
+        if rng.one_in(2) {
             return;
         }
         self.stabilize_network();

@@ -206,8 +206,7 @@ impl World {
                 "liveness: members do not become ready: {unready:?}"
             );
             probes.retain(|&(id, command), probe: &mut Probe| {
-                let is_excused = work != SlowWork::IsKnown
-                    && (unready.contains_key(&id) || self.lacks_reports(id))
+                let is_excused = work != SlowWork::IsKnown && unready.contains_key(&id)
                     || work == SlowWork::CrossesLinks && probe.term < self.newest_term();
                 !is_excused && self.is_pending(id, command, probe)
             });
@@ -227,12 +226,6 @@ impl World {
             }
             self.run_until(self.now + timeout_us / POLLS);
         }
-    }
-
-    /// Release 0.1.0 exchanges no reports, so a follower cannot learn that the leader is behind.
-    fn lacks_reports(&self, id: u64) -> bool {
-        let mut old = self.nodes.iter().filter(|(_, node)| node.version == Version::Old);
-        old.any(|(other, node)| *other == id || node.is_leader())
     }
 
     fn is_pending(&mut self, id: u64, command: &str, probe: &mut Probe) -> bool {

@@ -21,7 +21,6 @@ impl World {
             return self.after(MS, 50 * MS, Event::Client(n));
         }
         let committed = self.checker.invariants.commit_index();
-        self.clients.has_level_2 |= self.nodes[&id].required_level > 1;
         self.clients.ask(n, &nodes, now, committed, &mut self.rng);
         self.say(Mark::Client, |world| {
             let waiting = world.clients.list[n].waiting.as_ref();

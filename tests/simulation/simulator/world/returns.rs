@@ -1,4 +1,4 @@
-//! Finds the elements that the committed log returns to their keys: recorded pops, and from feature level 6 also
+//! Finds the elements that the committed log returns to their keys: recorded pops, and also
 //! offers and unsent pops.
 //!
 //! No client learns of an offer that is undone, and a search that had to guess them would not end. So the queue's
@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raftline::kv::{FeatureLevel, LogEntry, Store};
+use raftline::kv::{LogEntry, Store};
 use raftline::unstable::{self, OpenOffer};
 
 use super::World;
@@ -44,9 +44,6 @@ impl Returns {
     /// `store` is the state after the entry.
     pub(super) fn on_applied(&mut self, store: &Store, bytes: &Bytes, now: u64) {
         self.redelivered = unstable::redelivered(store) as usize;
-        if store.level() < FeatureLevel::V6 {
-            return;
-        }
         let mut ended = std::mem::take(&mut self.open);
         for made in unstable::open_offers(store) {
             let (id, made_at) = (made.id, now);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use raftline::base::rng::Rng;
-use raftline::kv::{self, FeatureLevel};
+use raftline::kv;
 use raftline::raft::{EntryId, Index, Payload, Term};
 use raftline::transport::{Notice, Report};
 
@@ -37,8 +37,6 @@ pub struct Timekeeping {
     appended_at: BTreeMap<(Term, Index), u64>,
     /// The log time of the committed state.
     log_ms: u64,
-    /// The feature level before the entries that are checked next.
-    level: FeatureLevel,
     /// The write at which log time was furthest behind the fastest clock allowed, with its log time and true time.
     slowest: Option<(EntryId, u64, u64)>,
     /// The most by which the network has exceeded the usual delay, by the time at which those reports arrived.
@@ -52,7 +50,6 @@ impl Timekeeping {
             is_synchronized: rng.one_in(6),
             appended_at: BTreeMap::new(),
             log_ms: 0,
-            level: FeatureLevel::BASE,
             slowest: None,
             late_reports: BTreeMap::new(),
             rng,
@@ -140,13 +137,11 @@ impl World {
                 .entry((last.term, last.index))
                 .or_insert(self.now);
         }
-        // Level 1 cannot record a lag, and the clock of a sole voter is a majority.
-        let is_promised = std::mem::replace(&mut self.time.level, self.readers.store().level())
-            >= FeatureLevel::V2
-            && !self
-                .uneven
-                .wrong_clock
-                .is_some_and(|id| self.has_been_sole_voter(id));
+        // The clock of a sole voter is a majority.
+        let is_promised = !self
+            .uneven
+            .wrong_clock
+            .is_some_and(|id| self.has_been_sole_voter(id));
         let drift = self.setup.drift_max_ppm as f64 / 1e6;
         let gain_ms =
             |log_ms: u64, true_us: u64| log_ms as f64 - 1.01 * (1.0 + drift) * true_us as f64 / 1000.0;

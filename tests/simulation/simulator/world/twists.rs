@@ -7,7 +7,6 @@ use raftline::raft::NodeId;
 
 use super::{Event, MS, Mark, World};
 use crate::simulator::disk::End;
-use crate::simulator::node::Version;
 
 /// The interval between checks for whether a data directory may be rolled back.
 const FOLDERS_US: u64 = 10 * MS;
@@ -237,9 +236,7 @@ impl World {
                 let (node, rng) = (self.nodes.get_mut(&id).expect("a node"), &mut self.twists.rng);
                 node.disk.fill(rng);
                 self.settle();
-                // A leader without space transfers to an old member only once a minute.
-                let has_old = self.nodes.values().any(|node| node.version == Version::Old);
-                self.serve_without(&[id], self.revival_us() + u64::from(has_old) * 60_000 * MS);
+                self.serve_without(&[id], self.revival_us());
                 self.node(id).disk.mend();
                 self.twists.full = None;
             }

@@ -1,10 +1,12 @@
 //! Members that differ from the others: by a wall clock that is far off, by free disk space, or by release.
 
+use bytes::Bytes;
 use raftline::base::rng::Rng;
-use raftline::kv::{self, FeatureLevel, Store};
-use raftline::raft::{Envelope, Message, NodeId, Payload};
+use raftline::kv::{self, Command, Control, FeatureLevel, LogEntry, Store};
+use raftline::raft::{Batch, Entry, EntryId, Envelope, HardState, Index, Message, NodeId, Payload, Term};
+use raftline::transport::Release;
 
-use super::{Event, Fault, MS, Mark, World};
+use super::{Event, Fault, MS, Mark, World, forwarding};
 use crate::simulator::disk::End;
 use crate::simulator::node::{EPOCH_MS, MIN_FREE_BYTES, Version};
 
@@ -20,10 +22,9 @@ pub enum Versions {
     Latest,
     /// With this `cluster.max_feature_level`, as during an upgrade that keeps a rollback possible.
     Pinned(u32),
-    /// Some members start at level 1, and are upgraded or rolled back one by one.
-    Upgrading,
-    /// No member is upgraded, so writes are forwarded without streams throughout.
-    Level1,
+    /// The members start from a log of this level. Some run the previous release or are pinned, and are upgraded or
+    /// rolled back one by one.
+    Upgrading(FeatureLevel),
 }
 
 impl Versions {
@@ -31,9 +32,8 @@ impl Versions {
     pub fn any(rng: &mut Rng) -> Versions {
         match rng.below(50) {
             0..40 => Versions::Latest,
-            40..45 => Versions::Pinned(2 + rng.below(u64::from(FeatureLevel::LATEST.0) - 2) as u32),
-            45..47 => Versions::Upgrading,
-            _ => Versions::Level1,
+            40..45 => Versions::Pinned(FeatureLevel::FLOOR.0),
+            _ => Versions::Upgrading(FeatureLevel(1 + rng.below(FeatureLevel::FLOOR.0.into()) as u32)),
         }
     }
 
@@ -56,10 +56,8 @@ pub struct Uneven {
 impl Uneven {
     pub fn new(seed: u64, nodes: u64, versions: Versions) -> Uneven {
         let mut rng = Rng::new(Rng::new(seed.rotate_left(32) ^ 1).next_u64() ^ nodes);
-        let has_old_members = matches!(versions, Versions::Upgrading | Versions::Level1);
         Uneven {
-            // An old leader trusts its own clock.
-            wrong_clock: (!has_old_members && rng.one_in(3)).then(|| 1 + rng.below(nodes)),
+            wrong_clock: rng.one_in(3).then(|| 1 + rng.below(nodes)),
             has_space_faults: rng.one_in(6),
             versions,
             rng,
@@ -73,16 +71,17 @@ impl Uneven {
 
 impl World {
     pub(super) fn begin_uneven(&mut self) {
-        let choices: &[Version] = match self.uneven.versions {
-            Versions::Latest | Versions::Pinned(_) => &[Version::Current],
-            Versions::Upgrading => &[Version::Old, Version::Pinned, Version::Current],
-            Versions::Level1 => &[Version::Old, Version::Pinned, Version::Pinned, Version::Pinned],
-        };
-        for node in self.nodes.values_mut() {
-            node.version = self.uneven.pick(choices);
+        if let Versions::Upgrading(level) = self.uneven.versions {
+            for node in self.nodes.values_mut() {
+                node.version = self
+                    .uneven
+                    .pick(&[Version::Old, Version::Pinned, Version::Current]);
+                let log = old_log(level, self.uneven.rng.below(3));
+                node.disk.preload(&log, &mut self.uneven.rng);
+            }
         }
         self.at(500 * MS, Event::Uneven);
-        if matches!(self.setup.max_feature_level, Some(4..)) && !self.uneven.rng.one_in(3) {
+        if self.setup.max_feature_level.is_some() && !self.uneven.rng.one_in(3) {
             let at = (1500 + self.uneven.rng.below(1000)) * MS;
             self.at(at, Event::Unpin(1));
         }
@@ -140,7 +139,6 @@ impl World {
         }
         match self.nodes[&id].version {
             Version::Current => {}
-            _ if self.uneven.versions == Versions::Level1 => {}
             _ if !self.uneven.rng.one_in(3) => self.install(id, Version::Current),
             Version::Old => self.install(id, Version::Pinned),
             // A pinned non-member does not hold the feature level back.
@@ -159,6 +157,36 @@ impl World {
         self.node(id).version = version;
     }
 
+    pub(super) fn release_of(&self, id: u64) -> Release {
+        match self.nodes[&id].version {
+            Version::Old => Release::new("previous", FeatureLevel::FLOOR.0),
+            Version::Pinned | Version::Current => Release::current(),
+        }
+    }
+
+    pub(super) fn require_level(&mut self, id: u64, level: u32) {
+        assert!(
+            level >= FeatureLevel::FLOOR.0,
+            "feature level: node {id} admits peers of level {level}"
+        );
+        self.node(id).required_level = level;
+        for ((from, to), _) in self.network.partners(id) {
+            self.upgrade_rejected(from, to);
+        }
+    }
+
+    /// Checks that a node forwards no write before it has applied the floor: its leader could be below that level.
+    pub(super) fn check_gate(&self, id: u64, order: &Bytes) {
+        let level = self.nodes[&id]
+            .process
+            .as_ref()
+            .map(|process| process.machine().versions().level);
+        assert!(
+            !forwarding::is_stream_write(order) || level.is_none_or(|level| level >= FeatureLevel::FLOOR),
+            "feature level: node {id} forwards a write at level {level:?}"
+        );
+    }
+
     /// The transport rejects an old node once the level has risen, and the operator then upgrades it.
     pub(super) fn upgrade_rejected(&mut self, a: u64, b: u64) {
         for (old, other) in [(a, b), (b, a)] {
@@ -166,7 +194,12 @@ impl World {
                 .nodes
                 .get(&old)
                 .is_some_and(|node| node.version == Version::Old);
-            if is_old && self.nodes.get(&other).is_some_and(|node| node.required_level > 1) {
+            if is_old
+                && self
+                    .nodes
+                    .get(&other)
+                    .is_some_and(|node| node.required_level > FeatureLevel::FLOOR.0)
+            {
                 self.install(old, Version::Current);
             }
         }
@@ -182,7 +215,7 @@ impl World {
         }
         for entry in &append.entries {
             assert!(
-                !matches!(&entry.payload, Payload::Command(bytes) if !is_base_entry(bytes)),
+                !matches!(&entry.payload, Payload::Command(bytes) if raises_past_floor(bytes)),
                 "feature level: node {} sends entry {} to node {}, which cannot read it",
                 envelope.from,
                 entry.id,
@@ -207,7 +240,7 @@ impl World {
                 store.clock_offset_ms()
             );
         }
-        if store.level() > FeatureLevel::BASE {
+        if store.level() > FeatureLevel::FLOOR {
             for node in self
                 .nodes
                 .values()
@@ -237,7 +270,27 @@ impl World {
     }
 }
 
-#[expect(deprecated, reason = "it stands in for the decoder of release 0.1.0")]
-fn is_base_entry(entry: &bytes::Bytes) -> bool {
-    kv::decode_entry(entry.clone()).is_ok()
+fn raises_past_floor(entry: &Bytes) -> bool {
+    matches!(kv::decode_control(entry), Some(Control::RaiseLevel(level)) if level > FeatureLevel::FLOOR)
+}
+
+/// The log of a cluster at this level, which ends with some writes that other members may lack.
+fn old_log(level: FeatureLevel, writes: u64) -> Batch {
+    let founding = [
+        LogEntry::Control(Control::RaiseLevel(level)),
+        LogEntry::Write(Command::Bootstrap { cluster_id: [7; 16] }.into()),
+    ];
+    let writes = (0..writes).map(|_| LogEntry::Write(Command::FlushAll.into()));
+    let commands = founding.into_iter().chain(writes);
+    let payloads = commands.map(|entry| Payload::Command(entry.encode(EPOCH_MS - 2000)));
+    let (term, payloads) = (Term(1), [Payload::Noop].into_iter().chain(payloads));
+    let entry = |(index, payload)| Entry {
+        id: EntryId { term, index },
+        payload,
+    };
+    Batch {
+        install: None,
+        hard_state: Some(HardState { term, vote: None }),
+        entries: (1..).map(Index).zip(payloads).map(entry).collect(),
+    }
 }

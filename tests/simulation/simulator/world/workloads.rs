@@ -2,7 +2,7 @@
 //!
 //! Each phase begins with empty queues and histories. So a fault in one explains no lost or repeated job in the next.
 
-use raftline::kv::{FeatureLevel, Reply};
+use raftline::kv::Reply;
 
 use super::operator::PROMOTION_US;
 use super::{Event, Groups, MS, Report, World};
@@ -20,9 +20,8 @@ impl World {
         }
     }
 
-    /// Starts every workload that the feature level allows on a cluster that has settled. None causes a fault.
+    /// Starts every workload on a cluster that has settled. None causes a fault.
     pub(super) fn start_workloads(&mut self) {
-        let level = self.readers.store().level();
         self.allow_slow_entries(false);
         for node in self.nodes.values_mut() {
             node.disk.snapshots_slower = 1;
@@ -36,25 +35,21 @@ impl World {
             self.clients.leave(n);
             self.at(self.now, Event::Client(n));
         }
-        if level >= FeatureLevel::V2 {
-            self.delete_keys("h/", 0);
-            self.restart_histories(level >= FeatureLevel::V3);
+        self.delete_keys("h/", 0);
+        self.restart_histories();
+        self.groups = Groups::new(!self.seed);
+        for db in self.jobs.databases.iter().chain(&[0]) {
+            self.delete_keys("q/", *db);
         }
-        if level >= FeatureLevel::V3 {
-            self.groups = Groups::new(!self.seed, true);
-            for db in self.jobs.databases.iter().chain(&[0]) {
-                self.delete_keys("q/", *db);
-            }
-            for event in [
-                Event::Configure,
-                Event::Job,
-                Event::GroupRequest,
-                Event::SetFields,
-            ] {
-                self.at(self.now, event);
-            }
+        for event in [
+            Event::Configure,
+            Event::Job,
+            Event::GroupRequest,
+            Event::SetFields,
+        ] {
+            self.at(self.now, event);
         }
-        if level >= FeatureLevel::V4 && self.has_cache() {
+        if self.has_cache() {
             self.start_cache_client();
         }
     }

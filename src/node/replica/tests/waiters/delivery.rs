@@ -54,7 +54,7 @@ fn pops_whose_replies_a_snapshot_hides_return() {
 #[test]
 fn a_job_that_is_settled_for_a_node_with_a_hung_disk_returns_meanwhile() {
     for (mode, left) in MODES.into_iter().zip(["", "job"]) {
-        let mut world = start_at(7);
+        let mut world = start();
         world.set_delivery(mode);
         let mut worker = world.block(3, "BRPOP q 0");
         world.pass(100);
@@ -83,12 +83,9 @@ fn settles(entry: &raft::Entry) -> bool {
 }
 
 #[test]
-fn the_configuration_takes_effect_with_the_feature_level_and_once() {
-    let mut world = start_at(6);
+fn the_configuration_takes_effect_once() {
+    let mut world = start();
     world.configure_delivery(DeliveryMode::AtLeastOnce);
-    world.pass(100);
-    assert!(world.has_problem(2, "cluster.delivery needs feature level 7"));
-    world.allow_level(7);
     world.pass(200);
     assert!(world.machine(2).cx.store.delivers_at_least_once() && !world.has_problem(2, "cluster.delivery"));
     world.set_delivery(DeliveryMode::AtMostOnce);
@@ -103,7 +100,7 @@ fn the_configuration_takes_effect_with_the_feature_level_and_once() {
 
 #[test]
 fn a_node_whose_configuration_differs_or_is_gone_reports_it() {
-    let mut world = start_at(7);
+    let mut world = start();
     world.configure_delivery(DeliveryMode::AtLeastOnce);
     world.nodes.get_mut(&2).unwrap().0.cx.settings.delivery = Some(DeliveryKeys {
         mode: DeliveryMode::AtMostOnce,

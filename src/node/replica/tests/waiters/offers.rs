@@ -1,4 +1,4 @@
-//! What feature level 6 does about slow and failed nodes.
+//! What happens to offers on slow and failed nodes.
 
 use super::*;
 use crate::node::context::OpenLog;
@@ -20,7 +20,7 @@ impl World {
         self.settle();
     }
 
-    /// Accepts and settles the offer that the last entry will make to the leader's only waiter. No node does that: it
+    /// Settles the offer that the last entry will make to the leader's only waiter. No node does that: it
     /// shows what waiting for the commit of the push prevents.
     fn settle_in_the_same_batch(&mut self) {
         let (replica, effects) = self.nodes.get_mut(&1).unwrap();
@@ -30,7 +30,6 @@ impl World {
             .end_of_log(&replica.cx, &replica.services, effects);
         let id = store.unwrap().waiters().offer_of(waiter).unwrap();
         assert!(replica.cx.raft.commit_index().0 < id.index);
-        assert!(replica.blocked.accept_early(&replica.cx.store, id));
         OpenLog::interrupting(&mut replica.cx)
             .propose(kv::SettleOffer { id })
             .unwrap();
@@ -40,7 +39,7 @@ impl World {
 #[test]
 fn a_leader_that_cannot_commit_takes_no_job_for_its_own_waiter() {
     for (is_early, left) in [(false, "job"), (true, "")] {
-        let mut world = start_at(6);
+        let mut world = start();
         let mut worker = world.block(1, "BLPOP q 0");
         world.pass(100);
         world.loses = |envelope| envelope.to == NodeId(1);
@@ -65,7 +64,7 @@ fn a_worker_that_leaves_while_the_push_waits_for_the_disks_takes_no_job() {
         let mut world = if nodes == 1 {
             World::with_leader(1, |_| {}).0
         } else {
-            start_at(6)
+            start()
         };
         let worker = world.block(1, "BLMOVE q running LEFT RIGHT 0");
         world.pass(100);
@@ -84,7 +83,7 @@ fn a_worker_that_leaves_while_the_push_waits_for_the_disks_takes_no_job() {
 
 #[test]
 fn a_silent_waiter_delays_only_the_blocking_consumers_of_its_keys() {
-    let mut world = continue_elsewhere(6, "BLPOP q 0", false, "RPUSH q 1 2 3");
+    let mut world = continue_elsewhere("BLPOP q 0", false, "RPUSH q 1 2 3");
     let mut consumers = ["BLPOP q 0.01", "BLPOP q 0"].map(|line| world.block(1, line));
     for (line, expected) in [
         ("RPOP q", "3"),
@@ -101,7 +100,7 @@ fn a_silent_waiter_delays_only_the_blocking_consumers_of_its_keys() {
 
 #[test]
 fn the_waiters_behind_a_silent_one_get_the_first_elements() {
-    let mut world = start_at(6);
+    let mut world = start();
     let mut clients = [3, 2, 1].map(|node| world.block(node, "BLMOVE q running LEFT RIGHT 0"));
     world.cut = vec![3];
     world.text(1, "RPUSH q 1 2 3");
@@ -118,7 +117,7 @@ fn the_waiters_behind_a_silent_one_get_the_first_elements() {
 
 #[test]
 fn a_pop_does_not_pass_an_offer_that_its_node_has_not_seen() {
-    let mut world = start_at(6);
+    let mut world = start();
     let _silent = world.block(3, "BLMOVE p q LEFT LEFT 0");
     world.text(1, "RPUSH q old");
     world.cut = vec![3];
@@ -130,7 +129,7 @@ fn a_pop_does_not_pass_an_offer_that_its_node_has_not_seen() {
 #[test]
 fn a_backlog_behind_offers_takes_one_entry_for_each_pop() {
     const JOBS: u64 = 600;
-    let (mut world, nodes) = (start_at(6), [1, 2, 3, 1, 2, 3, 2, 2]);
+    let (mut world, nodes) = (start(), [1, 2, 3, 1, 2, 3, 2, 2]);
     let mut workers = nodes.map(|node| world.block(node, "BLPOP q 0"));
     world.pass(100);
     let (before, mut received) = (world.log_end(), 0);
@@ -162,7 +161,7 @@ fn a_backlog_behind_offers_takes_one_entry_for_each_pop() {
 
 #[test]
 fn a_held_command_takes_its_turn_among_the_offers_of_further_pushes() {
-    let mut world = start_at(6);
+    let mut world = start();
     let _movers = [2, 3].map(|node| world.block(node, "BLMOVE p q LEFT RIGHT 0"));
     world.holds_calls = true;
     world.burst(1, "RPUSH p 1");
@@ -176,7 +175,7 @@ fn a_held_command_takes_its_turn_among_the_offers_of_further_pushes() {
 
 #[test]
 fn the_leader_gives_up_a_wait_before_its_node_does() {
-    let mut world = start_at(6);
+    let mut world = start();
     let mut client = world.block(3, "BLPOP q 0");
     world.pass(100);
     world.cut = vec![3];
@@ -192,7 +191,7 @@ fn a_move_times_out_only_once_the_leader_cannot_run_it() {
         (2000, "RPUSH q 1", "1"),
         (12_000, "RPUSH q 1", "CLUSTERDOWN"),
     ] {
-        let mut world = start_at(6);
+        let mut world = start();
         let mut client = world.block(3, "BLMOVE q running LEFT RIGHT 1");
         world.pass(100);
         world.cut = vec![3];
@@ -209,7 +208,7 @@ fn a_move_times_out_only_once_the_leader_cannot_run_it() {
 
 #[test]
 fn a_move_does_not_time_out_while_its_element_waits_for_the_disks() {
-    let mut world = start_at(6);
+    let mut world = start();
     world.paused_disks = vec![1, 2, 3];
     let mut client = world.block(2, "BLMOVE q running LEFT RIGHT 0.1");
     world.burst(1, "RPUSH q job");
@@ -221,36 +220,34 @@ fn a_move_does_not_time_out_while_its_element_waits_for_the_disks() {
 
 #[test]
 fn a_wait_on_slow_disks_ends_within_two_writes_of_its_timeout() {
-    for level in [6, 7] {
-        let mut world = start_at(level);
-        world.text(1, "XGROUP CREATE s g $ MKSTREAM");
-        world.paused_disks = vec![1, 2, 3];
-        let mut clients = Vec::new();
-        for line in [
-            "BLMOVE q running LEFT RIGHT 1",
-            "BRPOPLPUSH q running 1",
-            "BRPOP q 1",
-            "BLMPOP 1 1 q LEFT",
-            "BZPOPMIN z 1",
-            "XREADGROUP GROUP g c BLOCK 1000 STREAMS s >",
-        ] {
-            clients.extend([1, 2].map(|node| (node, line, world.block(node, line))));
-        }
-        // A write waits for the sync in progress, and then for its own.
-        (0..4).for_each(|_| world.sync_slowly(1500));
-        for (node, line, mut client) in clients {
-            assert_eq!(client.text(), "", "level {level}, node {node}: {line}");
-        }
-        world.paused_disks.clear();
-        world.burst(1, "RPUSH q job");
-        assert_eq!(world.machine(1).cx.store.waiters().counts().offers, 0);
-        assert_eq!(world.text(1, "LRANGE q 0 -1"), "job");
+    let mut world = start();
+    world.text(1, "XGROUP CREATE s g $ MKSTREAM");
+    world.paused_disks = vec![1, 2, 3];
+    let mut clients = Vec::new();
+    for line in [
+        "BLMOVE q running LEFT RIGHT 1",
+        "BRPOPLPUSH q running 1",
+        "BRPOP q 1",
+        "BLMPOP 1 1 q LEFT",
+        "BZPOPMIN z 1",
+        "XREADGROUP GROUP g c BLOCK 1000 STREAMS s >",
+    ] {
+        clients.extend([1, 2].map(|node| (node, line, world.block(node, line))));
     }
+    // A write waits for the sync in progress, and then for its own.
+    (0..4).for_each(|_| world.sync_slowly(1500));
+    for (node, line, mut client) in clients {
+        assert_eq!(client.text(), "", "node {node}: {line}");
+    }
+    world.paused_disks.clear();
+    world.burst(1, "RPUSH q job");
+    assert_eq!(world.machine(1).cx.store.waiters().counts().offers, 0);
+    assert_eq!(world.text(1, "LRANGE q 0 -1"), "job");
 }
 
 #[test]
 fn a_move_does_not_rely_on_a_withdrawal_that_was_lost_with_its_leader() {
-    let mut world = start_at(6);
+    let mut world = start();
     let mut clients = [2, 3].map(|node| world.block(node, "BLMOVE q running LEFT RIGHT 0.2"));
     world.pass(100);
     world.loses =
@@ -272,7 +269,7 @@ fn a_move_does_not_rely_on_a_withdrawal_that_was_lost_with_its_leader() {
 
 #[test]
 fn the_leader_names_a_follower_that_keeps_accepting_late() {
-    let mut world = start_at(6);
+    let mut world = start();
     for (delay_ms, slow) in [(80, None), (80, None), (80, Some(3)), (0, None)] {
         let mut client = world.block(3, "BLPOP q 0");
         world.holds_calls = true;
@@ -287,7 +284,7 @@ fn the_leader_names_a_follower_that_keeps_accepting_late() {
 
 #[test]
 fn a_new_leader_offers_nothing_to_its_silent_predecessor() {
-    let mut world = start_at(6);
+    let mut world = start();
     let _silent = world.block(1, "BLPOP q 0");
     world.pass(100);
     world.cut = vec![1];
@@ -297,26 +294,10 @@ fn a_new_leader_offers_nothing_to_its_silent_predecessor() {
 }
 
 #[test]
-fn a_reservation_that_is_accepted_during_the_rise_is_delivered_once() {
-    let mut world = start_at(5);
-    let mut clients = [2, 1, 3].map(|node| world.block(node, "BLPOP q 0"));
-    world.holds_calls = true;
-    world.burst(1, "RPUSH q a b c d");
-    world.allow_level(6);
-    OpenLog::interrupting(&mut world.machine(1).cx)
-        .propose_control(&kv::Control::RaiseLevel(FeatureLevel::V6))
-        .unwrap();
-    assert_eq!(world.text(1, "LPOP q"), "d");
-    world.holds_calls = false;
-    world.pass(100);
-    assert_eq!(clients.each_mut().map(Client::text), ["q a", "q b", "q c"]);
-}
-
-#[test]
 #[ignore = "slow"]
 fn a_pause_of_all_disks_at_any_step_loses_no_element_and_fails_no_waiter() {
     for rounds in 0..8 {
-        let mut world = start_at(6);
+        let mut world = start();
         for (replica, _) in world.nodes.values_mut() {
             (
                 replica.cx.options.request_timeout_ms,
@@ -347,7 +328,7 @@ fn a_pause_of_all_disks_at_any_step_loses_no_element_and_fails_no_waiter() {
 
 #[test]
 fn a_node_that_is_behind_delays_other_consumers_once() {
-    let mut world = start_at(6);
+    let mut world = start();
     // It answers heartbeats, but stores and applies nothing.
     world.loses = |envelope| {
         let has_entries =
@@ -368,4 +349,24 @@ fn a_node_that_is_behind_delays_other_consumers_once() {
     let mut recovered = world.block(3, "BRPOP r 0");
     world.text(1, "LPUSH r job");
     assert_eq!(recovered.text(), "r job");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_waiter_whose_offer_was_undone_ignores_a_key_of_another_type() {
+    let mut world = start();
+    let mut client = world.block(2, "BLPOP text q 0");
+    world.pass(100);
+    // The acceptance arrives after the leader has undone the offer, and another client has taken the element.
+    world.holds_calls = true;
+    world.burst(1, "SET text v; RPUSH q x");
+    world.pass(4100);
+    world.burst(1, "DEL q");
+    world.pass(200);
+    world.holds_calls = false;
+    world.pass(500);
+    assert_eq!(client.text(), "waits");
+    world.burst(1, "RPUSH q y");
+    world.pass(100);
+    assert_eq!(client.text(), "q y");
 }

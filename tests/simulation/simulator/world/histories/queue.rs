@@ -2,14 +2,11 @@
 //!
 //! Consumers use blocking pops, moves and group reads. Producers mix pushes with plain pops, moves and reads, which
 //! they also send as pipelines, transactions and scripts, and retry under `ONCE`. In some runs they also set TTLs.
-//!
-//! At feature level 4, other commands can overtake an offer that is undone later. No element is pushed at that level,
-//! so consumers only wait there, and are served once it has risen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftline::base::rng::Rng;
-use raftline::kv::{FeatureLevel, Reply, encode_reply};
+use raftline::kv::{Reply, encode_reply};
 use support::linearizable::queue::{self as model, Action, End, Output, Pipelined, Role, Step};
 use support::linearizable::{Operation, Outcome};
 
@@ -67,9 +64,9 @@ impl Request {
 }
 
 impl Queue {
-    pub(super) fn new(has_streams: bool, rng: &mut Rng) -> Queue {
+    pub(super) fn new(rng: &mut Rng) -> Queue {
         let kinds = [Kind::Lists, Kind::Lists, Kind::SortedSets, Kind::Group];
-        let kind = kinds[rng.below(3 + u64::from(has_streams)) as usize];
+        let kind = kinds[rng.below(4) as usize];
         Queue {
             kind,
             has_cycles: kind == Kind::Lists && rng.one_in(4),
@@ -192,7 +189,7 @@ impl Queue {
 
     /// `position` distinguishes the writes of one call.
     fn any_write(&self, position: u64, turn: &mut Turn) -> Step {
-        if turn.level == FeatureLevel::V4 || turn.rng.one_in(3) {
+        if turn.rng.one_in(3) {
             return self.any_take(turn.rng);
         }
         if self.has_ttls && turn.rng.one_in(5) {

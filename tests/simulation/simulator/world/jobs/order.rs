@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use raftline::kv::{FeatureLevel, Reply};
+use raftline::kv::Reply;
 
 use super::{jobs_in, parse};
 use crate::simulator::connection::{Connection, Pending, Terms};
@@ -30,7 +30,7 @@ const RACES: usize = 6;
 impl World {
     /// Runs the scenario in some runs.
     pub(in crate::simulator::world) fn check_waiter_order(&mut self) {
-        if self.readers.store().level() < FeatureLevel::V4 || !self.jobs.rng.one_in(2) {
+        if !self.jobs.rng.one_in(2) {
             return;
         }
         // A stall is a fault: a push can time out behind it without reaching the leader.
@@ -69,10 +69,7 @@ impl World {
 
     /// Pushes jobs just as the waits for them time out.
     fn race_timeouts(&mut self) {
-        for number in (0..RACES)
-            .filter(|_| self.readers.store().level() >= FeatureLevel::V6)
-            .collect::<Vec<_>>()
-        {
+        for number in 0..RACES {
             let (consumer, producer) = (self.any_member(), self.any_member());
             let waiter = self.submit(consumer, parse("BLPOP q/race# 0.05", number, 0));
             let push_at = self.now + 49 * MS + self.jobs.rng.below(3 * MS);

@@ -3,7 +3,6 @@
 //! | Line | Effect |
 //! | --- | --- |
 //! | `with nodes COUNT` | The cluster has this many voters instead of three. |
-//! | `with level LEVEL` | Sets `cluster.max_feature_level`. |
 //! | `with read_mode lease` | Sets `raft.read_mode`. |
 //! | `with redis_mode sentinel` | Sets `redis.mode`. |
 //! | `with max_memory BYTES`, `with snapshot_log_bytes BYTES` | Sets that limit. |
@@ -34,7 +33,6 @@ impl Settings {
         let setup = &mut self.setup;
         match (name, value) {
             ("nodes", _) => self.nodes = number(value)?,
-            ("level", _) => setup.max_feature_level = Some(number(value)?),
             ("read_mode", "lease") => (setup.leases, setup.read_mode) = (Leases::All, ReadMode::Lease),
             ("redis_mode", "sentinel") => setup.is_sentinel = true,
             ("request_timeout", _) => {
