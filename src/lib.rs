@@ -53,8 +53,6 @@
 //! }
 //! assert_eq!(applied, ["hello"; 3]);
 //! ```
-// Many unit tests state their input as a `Command`, which also tests the entry points of release 0.1.0.
-#![cfg_attr(test, allow(deprecated))]
 
 pub mod base;
 pub mod kv;

@@ -1,25 +1,25 @@
 //! Fuzz targets for the state machine's inputs.
-#![allow(deprecated, reason = "the released decoders are fuzzed too")]
 
 use bytes::Bytes;
 
 use crate::base::fuzzing::parts;
 
 use super::{
-    EntryEncoder, LogEntry, LoggedNote, OriginTag, Restore, Store, decode_command, decode_reply,
-    encode_command, encode_reply,
+    EntryEncoder, LogEntry, LoggedNote, OriginTag, Restore, Store, Write, decode_reply, encode_reply,
 };
 
 pub use super::rdb::fuzzing::payloads;
 pub use super::snapshot::fuzzing::chunks;
 
-/// Decodes each part as a command, a reply and a log entry, and applies the entries.
+/// Decodes each part as a forwarded write, a reply and a log entry, and applies the entries.
 pub fn entries(data: &[u8]) {
     let mut store = Store::new();
     for part in parts(data) {
         let bytes = Bytes::copy_from_slice(part);
-        if let Ok(command) = decode_command(bytes.clone()) {
-            assert_eq!(encode_command(&command), bytes, "two encodings of one command");
+        if let Ok(write) = Write::decode(bytes.clone()) {
+            let mut encoded = Vec::new();
+            write.encode(&mut encoded);
+            assert_eq!(encoded, bytes, "two encodings of one write");
         }
         if let Ok(reply) = decode_reply(bytes.clone()) {
             assert_eq!(encode_reply(&reply), bytes, "two encodings of one reply");

@@ -65,8 +65,6 @@ pub use apply::write::Write;
 pub use codec::{Malformed, decode_reply, encode_reply};
 pub use commands::strings::counters::{is_float, parse_integer};
 pub use compat::enums::{Command, Query, Step};
-#[allow(deprecated)]
-pub use compat::{TOGETHER, decode_command, decode_entry, encode_command, encode_entry};
 pub use level::FeatureLevel;
 pub use ops::options::{Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
 pub use reply::{Code, Error, Reply};
@@ -178,6 +176,8 @@ pub const COPIED_MAX_BYTES: usize = 512;
 
 #[cfg(test)]
 pub(crate) use commands::{generic::keys::DeletePrefix, pubsub::Publish};
+#[cfg(test)]
+pub(crate) use tests::shorthands::{decode_command, decode_entry, encode_command, encode_entry};
 #[cfg(test)]
 pub(crate) use tests::{serialization::compressed_string, waiters::text as reply_text};
 #[cfg(test)]

@@ -274,6 +274,7 @@ mod tests {
     #[test]
     fn the_lists_for_tls_have_what_the_library_offers() {
         let own = |name| fixed().find(|(own, _)| *own == name).unwrap().1.split(':');
+        #[allow(deprecated)] // As in src/net/tls.rs.
         let provider = ring::default_provider();
         let offered = provider.cipher_suites.iter().map(|suite| {
             let name = format!("{:?}", suite.suite());

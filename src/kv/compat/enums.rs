@@ -1,4 +1,4 @@
-//! The writes and reads of release 0.1.0. These public enums are frozen.
+//! The writes and reads that an embedder can state: those of the base feature level.
 
 use bytes::Bytes;
 
@@ -189,7 +189,7 @@ pub enum Command {
 /// A step of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A write; see [`Command::may_be_step`].
+    /// A write. It may not contain other commands, grant a lease, open or close a session, or be the leader's own.
     Write(Command),
     /// A read, which is executed at the entry's time.
     Read(Query),

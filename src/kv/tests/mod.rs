@@ -20,6 +20,7 @@ mod saves;
 pub(super) mod scripts;
 pub(super) mod serialization;
 mod shards;
+pub(super) mod shorthands;
 mod sizes;
 mod streams;
 pub(super) mod waiters;

@@ -114,8 +114,7 @@ mod tests {
             let command = any_command(&mut Rng::new(seed), time_ms);
             let passed_on = encode_command(&command);
             prop_assert!(passed_on.len() <= Write::from(command.clone()).mutation().size_hint() + 32);
-            let entry = EntryEncoder::default().encode(time_ms, &command);
-            prop_assert_eq!(&entry, &encode_entry(time_ms, &command));
+            let entry = encode_entry(time_ms, &command);
             prop_assert!(entry.ends_with(&passed_on));
             prop_assert_eq!(decode_command(passed_on), Ok(command.clone()));
             prop_assert_eq!(decode_entry(entry), Ok((time_ms, command)));
