@@ -21,8 +21,8 @@
 //!
 //! **Feature levels.** The [`FeatureLevel`] is part of the state and is raised by a [`Control`] entry. At the base
 //! level, entries, snapshots and the hash are those of release 0.1.0. All stored times are in log time; commands that
-//! take or return a Unix time convert it with [`Store::clock_offset_ms`]. [`Command`] and [`Query`] are the closed sets
-//! of release 0.1.0. `compat` converts them to [`Write`] and `Read`, with which a node works.
+//! take or return a Unix time convert it with [`Store::clock_offset_ms`]. [`Command`] and [`Query`] are the commands
+//! of the base level. `api` converts them to [`Write`] and `Read`, with which a node works.
 //!
 //! **Modules.** Each uses only those before it. `commands` explains how to add a command.
 //!
@@ -38,12 +38,12 @@
 //! | `commands` | One file or directory per Redis group: spec, parser, log fields, ACL scope, cost and execution |
 //! | `apply` | Encodes, decodes and runs entries: transactions, `ONCE` and `SEQ`, and the effects of scripts |
 //! | `snapshot` | The state as a stream of chunks |
-//! | `compat` | The released API. Outside tests, only it names the variants of [`Command`] and [`Query`]. |
+//! | `api` | An embedder's way in. Outside tests, only it names the variants of [`Command`] and [`Query`]. |
 
+mod api;
 mod apply;
 mod codec;
 mod commands;
-mod compat;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod keyspace;
@@ -56,6 +56,7 @@ mod snapshot;
 mod state;
 mod types;
 
+pub use api::enums::{Command, Query, Step};
 pub(crate) use apply::absent::AbsentKeys;
 pub use apply::control::Control;
 pub use apply::encoding::{EntryEncoder, decode_control, decode_time};
@@ -64,7 +65,6 @@ pub use apply::transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
 pub use apply::write::Write;
 pub use codec::{Malformed, decode_reply, encode_reply};
 pub use commands::strings::counters::{is_float, parse_integer};
-pub use compat::enums::{Command, Query, Step};
 pub use level::FeatureLevel;
 pub use ops::options::{Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
 pub use reply::{Code, Error, Reply};

@@ -363,8 +363,8 @@ fn only_wire_knows_the_wire_format() {
 
 /// A node works with operations. Code that matches on the enums of release 0.1.0 would miss all later commands.
 #[test]
-fn only_compat_knows_the_variants_of_command_and_query() {
-    let enums = fs::read_to_string(root().join("src/kv/compat/enums.rs")).unwrap();
+fn only_api_knows_the_variants_of_command_and_query() {
+    let enums = fs::read_to_string(root().join("src/kv/api/enums.rs")).unwrap();
     let mut variants = vec![];
     for name in ["Command", "Query"] {
         let (_, body) = enums.split_once(&format!("pub enum {name} {{")).unwrap();
@@ -379,7 +379,7 @@ fn only_compat_knows_the_variants_of_command_and_query() {
     assert!(variants.iter().any(|path| path == "Query::Get"), "{variants:?}");
     let mut problems = vec![];
     // `raftline bench` has a `Command::Set` of its own.
-    let is_exempt = |path: &Path| path.starts_with("src/kv/compat") || path.starts_with("src/cmd/bench");
+    let is_exempt = |path: &Path| path.starts_with("src/kv/api") || path.starts_with("src/cmd/bench");
     for source in sources().iter().filter(|source| !is_exempt(&source.path)) {
         for (line, text) in source.lines_without_tests() {
             for path in code(text).split(|c: char| !c.is_alphanumeric() && c != ':') {
