@@ -28,6 +28,7 @@
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
+//! | `legacy` | What differs at the feature levels below the floor |
 //! | `reply` | Replies, errors and their RESP3 shapes |
 //! | `codec` | The encodings of numbers, strings, lists and replies; bounded lines of text for the console |
 //! | `types` | Strings, hashes, lists, sets, sorted sets and streams, with their sizes and digests |
@@ -47,6 +48,7 @@ mod commands;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod keyspace;
+mod legacy;
 mod level;
 mod ops;
 pub(crate) mod rdb;
@@ -61,10 +63,11 @@ pub(crate) use apply::absent::AbsentKeys;
 pub use apply::control::Control;
 pub use apply::encoding::{EntryEncoder, decode_control, decode_time};
 pub use apply::entry::LogEntry;
-pub use apply::transaction::{REPLY_MAX_BYTES, STEPS_MAX, TRANSACTION_MAX_BYTES};
+pub use apply::transaction::{STEPS_MAX, TRANSACTION_MAX_BYTES};
 pub use apply::write::Write;
 pub use codec::{Malformed, decode_reply, encode_reply};
 pub use commands::strings::counters::{is_float, parse_integer};
+pub use legacy::sizes::{KEY_MAX_BYTES, REPLY_MAX_BYTES, VALUE_MAX_BYTES};
 pub use level::FeatureLevel;
 pub use ops::options::{Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
 pub use reply::{Code, Error, Reply};
@@ -103,17 +106,18 @@ pub(crate) use commands::generic::expiry::ExpireDue;
 pub(crate) use commands::generic::metadata::Revisions;
 pub(crate) use commands::key_spec::{Begin, Find, Key, KeyRange, KeySpec};
 pub(crate) use commands::leases::{Lease, RenewLease, RenewLeases};
+pub(crate) use commands::legacy::offers::AcceptOffer;
+pub(crate) use commands::legacy::reservations::TakeReserved;
 pub(crate) use commands::offers::SettleOffer;
 pub(crate) use commands::pubsub::{GetEventFilter, RelayMessages};
 pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SetRedeliverKeys, SettleReceipts};
-pub(crate) use commands::reservations::TakeReserved;
 pub(crate) use commands::returns::ReturnPopped;
 pub(crate) use commands::routing::{Aggregation, Fanout};
 pub(crate) use commands::shard::{AssignSlots, BeginSplit, CompleteSplit, Fence, SetRoster};
 pub(crate) use commands::spec::{CommandInfo, CommandSpec, Parsed, spec, subcommand};
 pub(crate) use commands::strings::{Slice, slice};
 pub(crate) use commands::users::{DeleteUsers, SetUser, SetUserV4};
-pub(crate) use commands::waiters::{AcceptOffer, Arrival, UpdateWaiters, WaiterChanges};
+pub(crate) use commands::waiters::{Arrival, UpdateWaiters, WaiterChanges};
 pub(crate) use commands::{KeyListing, RangeRead, ScanStep, flag, specs};
 pub(crate) use keyspace::journal::Lookups;
 pub(crate) use keyspace::notify::{EventFilter, Message, RelayStamp};
@@ -160,12 +164,6 @@ pub(crate) use state::waiter::{WAITER_BYTES, Waiter, WaiterId};
 pub(crate) use types::stream::{Counters as StreamCounters, NODE_MAX_BYTES, NODE_MAX_ENTRIES, StreamId};
 pub(crate) use types::value::Text;
 pub(crate) use types::{Item, Score, ValueType};
-
-/// The maximum length of a value below feature level 3, which raises it to 64 MiB.
-pub const VALUE_MAX_BYTES: usize = 4 << 20;
-
-/// The maximum length of a key below feature level 4, which raises it to 64 KiB. The minimum is 1 below level 3.
-pub const KEY_MAX_BYTES: usize = 4096;
 
 /// The number of keys that are looked up in one batch.
 pub const LOOKUP_BATCH_SIZE: usize = 32;

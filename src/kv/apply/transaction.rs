@@ -25,9 +25,6 @@ use crate::kv::{
     answer_too_long,
 };
 
-/// The maximum encoded length of the reply to a [`Command`](crate::kv::Command) below feature level 3.
-pub const REPLY_MAX_BYTES: usize = SizeLimits::BASE.reply_bytes();
-
 /// The additional reply bytes available to reads when there are few steps. It affects no write, so releases may
 /// differ in it.
 fn read_max_bytes(steps: &[Statement]) -> usize {
@@ -368,7 +365,7 @@ mod tests {
     use super::*;
     use crate::kv::DbIndex;
     use crate::kv::encode_reply;
-    use crate::kv::{Command, Query, Step, VALUE_MAX_BYTES};
+    use crate::kv::{Command, Query, REPLY_MAX_BYTES, Step, VALUE_MAX_BYTES};
 
     fn transaction(steps: Vec<Step>) -> Command {
         let watched = vec![];

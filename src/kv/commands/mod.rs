@@ -27,13 +27,13 @@ mod hyperloglogs;
 mod import;
 pub(super) mod key_spec;
 pub(super) mod leases;
+pub(super) mod legacy;
 pub(super) mod lists;
 pub(super) mod offers;
 mod permissions;
 mod prelude;
 pub(super) mod pubsub;
 pub(super) mod redelivery;
-pub(super) mod reservations;
 pub(super) mod returns;
 pub(super) mod routing;
 pub(super) mod scripts;
@@ -122,8 +122,8 @@ families! {
     "scripting": SCRIPTS in scripts,
     "scripting": FUNCTIONS in functions,
     "pubsub": PUBSUB in pubsub,
-    ; cache, collections::tables, delivery, generic::describe, offers, redelivery,
-      reservations, returns, shard, users, waiters
+    ; cache, collections::tables, delivery, generic::describe, legacy::offers, legacy::reservations,
+      offers, redelivery, returns, shard, users, waiters
 }
 
 impl Statement {

@@ -1,4 +1,4 @@
-//! The entries that add and remove waiters, and that accept or undo their offers. See `state::waiters`.
+//! The entries that add and remove waiters, and that undo their offers. See `state::waiters`.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -19,8 +19,6 @@ operations! {
         220 => V4("an update of the blocked clients") #[derive(Default)] UpdateWaiters {
             evicted: Vec<u64>, cancelled: Vec<WaiterId>, withdrawn: Vec<WaiterId>, added: Vec<Waiter>
         } in Scope::Internal, ONLY_REMOVES | UNMETERED;
-        221 => V4("the result of a blocked command") AcceptOffer { id: WaiterId }
-            in Scope::Internal, RETURNS_VALUES | ONLY_REMOVES;
     }
     reads {}
 }
@@ -284,28 +282,5 @@ impl WriteOp for UpdateWaiters {
     /// Whether it only removes waiters, or undoes an offer.
     fn finds_keys(&self, db: Db<'_>) -> bool {
         self.added.is_empty() || self.undoes_offer(db.store())
-    }
-}
-
-/// Accepts an offer of level 4. Replies with a null if the offer was undone in the meantime.
-impl WriteOp for AcceptOffer {
-    fn finds_keys(&self, db: Db<'_>) -> bool {
-        db.store().waiters.has_offer(self.id)
-    }
-
-    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
-        let (store, mut reply) = (db.store_mut(), Reply::null_array());
-        if store.waiters.offer_of(self.id).is_some() {
-            return Ok(reply);
-        }
-        if let Some(row) = store.waiters.get(self.id).cloned()
-            && let Some(offer) = row.offer.as_ref().filter(|_| row.waiter.op().is_some())
-        {
-            budget.spend(offer.reply.len())?;
-            reply = offer.decoded_reply();
-            row.accept(store, &reply, budget)?;
-        }
-        store.waiters.remove(self.id);
-        Ok(reply)
     }
 }

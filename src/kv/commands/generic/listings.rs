@@ -4,7 +4,7 @@
 //! then run here.
 //!
 //! The state machine keeps no cursors, so the leader serves `SCAN` in a script, and a connection queues it as a script.
-//! The `SCAN` that earlier releases logged ignores its cursor and `COUNT`, and finishes in one step.
+//! `legacy::scan` has the `SCAN` that earlier releases logged.
 
 use crate::base::glob::Glob;
 use crate::kv::commands::collections::arguments::INVALID_COUNT;
@@ -238,18 +238,11 @@ impl ReadOp for ListKeys {
         for (key, record) in db.with_prefix(&self.prefix) {
             budget.visit(key)?;
             budget.spend((MATCH_BYTES * key.len()).saturating_mul(passes))?;
-            let has_type = self
-                .type_name
-                .as_ref()
-                .is_none_or(|name| name == record.kind().name());
-            if has_type && !record.is_expired(db.time_ms()) && glob.matches(key) {
+            if self.has_type(record) && !record.is_expired(db.time_ms()) && glob.matches(key) {
                 keys.push(budget.value(key)?);
             }
         }
-        Ok(Reply::List(match self.has_cursor {
-            true => vec![budget.value(b"0")?, Reply::List(keys)],
-            false => keys,
-        }))
+        self.reply(keys, budget)
     }
 }
 

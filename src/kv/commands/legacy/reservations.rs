@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
-use super::collections::prelude::*;
-use super::waiters::{RETURNED_MIN_TTL_MS, SERVING_MAX_BYTES, serving_budget};
+use crate::kv::commands::collections::prelude::*;
+use crate::kv::commands::waiters::{RETURNED_MIN_TTL_MS, SERVING_MAX_BYTES, serving_budget};
 use crate::kv::keyspace::{self, changes::Change};
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::state::reservations::{Extension, Reservation};
@@ -78,7 +78,7 @@ impl Store {
     /// Reserves elements for new waiters, and passes on those of the reservations that were removed.
     ///
     /// A key keeps its extended TTL unless `restores_expiry` holds for the removed row.
-    pub(super) fn reserve_after(
+    pub(in crate::kv::commands) fn reserve_after(
         &mut self,
         added: &[Waiter],
         removed: &[std::sync::Arc<Row>],
