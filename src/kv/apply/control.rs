@@ -1,5 +1,6 @@
 //! Log entries that only a leader proposes.
 
+use crate::kv::legacy::rules;
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::reply::integer;
 use crate::kv::state::lease;
@@ -27,6 +28,17 @@ pub enum Control {
     },
 }
 
+impl Control {
+    /// The lowest feature level at which it has an effect.
+    fn level(&self) -> FeatureLevel {
+        match self {
+            Control::RaiseLevel(_) => FeatureLevel::BASE,
+            Control::SetClockOffset(_) | Control::ExtendLeases { .. } => FeatureLevel::V2,
+            Control::SetReadLease { .. } => FeatureLevel::V7,
+        }
+    }
+}
+
 impl Store {
     /// Applies a control entry. `index` and `time_ms` are as for [`Store::apply_entry`].
     pub fn apply_control(&mut self, index: u64, time_ms: u64, control: &Control) -> Reply {
@@ -38,17 +50,12 @@ impl Store {
             }
             Control::RaiseLevel(level) => {
                 self.settings.level = self.level().max(level);
-                if self.level() >= FeatureLevel::V6 {
+                if rules::serves_in_order(self.level()) {
                     self.replace_reservations();
                 }
                 Reply::Ok
             }
-            Control::SetClockOffset(_) | Control::ExtendLeases { .. } if self.level() < FeatureLevel::V2 => {
-                level_too_low(FeatureLevel::V2)
-            }
-            Control::SetReadLease { .. } if self.level() < FeatureLevel::V7 => {
-                level_too_low(FeatureLevel::V7)
-            }
+            _ if self.level() < control.level() => level_too_low(control.level()),
             Control::SetReadLease { hold_ms } => {
                 self.settings.read_lease_hold_ms = hold_ms;
                 Reply::Ok

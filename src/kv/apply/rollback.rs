@@ -5,8 +5,9 @@
 
 use crate::base::limits::VALUE_MAX_BYTES;
 use crate::kv::commands::lists::ListPop;
+use crate::kv::legacy::rules;
 use crate::kv::ops::flags::{BOUND_BY_ARGUMENTS, BOUND_BY_FIELDS, BOUND_BY_KEYS, BOUNDS};
-use crate::kv::{Db, DbIndex, Error, FeatureLevel, Reply, Statement, Store};
+use crate::kv::{Db, DbIndex, Error, Reply, Statement, Store};
 
 /// A byte of arguments takes under 1 KiB of work, so this is an eighth of what an entry's writes may do.
 const ARGUMENTS_MAX_BYTES: usize = 1 << 20;
@@ -60,7 +61,7 @@ impl Store {
     #[inline]
     pub(crate) fn check_step(&self, reply: &Reply) -> Result<(), Error> {
         match reply {
-            Reply::Error(error) if self.level() >= FeatureLevel::V4 && error.is_own_limit() => {
+            Reply::Error(error) if rules::rolls_back_at_limits(self.level()) && error.is_own_limit() => {
                 Err(error.clone())
             }
             _ => Ok(()),
@@ -81,7 +82,7 @@ mod tests {
 
     use super::*;
     use crate::kv::Mutation;
-    use crate::kv::{Code, Dedup, SetRedeliverKeys, Write};
+    use crate::kv::{Code, Dedup, FeatureLevel, SetRedeliverKeys, Write};
 
     fn write(lines: &str) -> Write {
         Write::new(Mutation::parse(lines), None)

@@ -2,7 +2,8 @@
 //!
 //! `commands::serving` does that from feature level 6, and `commands::legacy` at levels 4 and 5.
 
-use crate::kv::{FeatureLevel, Mutation, SettleOffer, Store, TakeReserved, UpdateWaiters};
+use crate::kv::legacy::rules;
+use crate::kv::{Mutation, SettleOffer, Store, TakeReserved, UpdateWaiters};
 
 impl Store {
     /// Must end every entry that may have changed a key. `mutation` is that of the entry.
@@ -15,14 +16,14 @@ impl Store {
 
     #[inline(never)]
     fn serve_ready_waiters(&mut self, mutation: &Mutation) {
-        if self.level() >= FeatureLevel::V6 {
+        if rules::serves_in_order(self.level()) {
             // These have served the waiters themselves.
             if !mutation.is::<UpdateWaiters>() && !mutation.is::<SettleOffer>() {
                 self.serve_changed();
             }
             return;
         }
-        if self.level() >= FeatureLevel::V5 {
+        if rules::reserves_for_waiters(self.level()) {
             if !mutation.is::<TakeReserved>() {
                 self.reserve_changed();
             }

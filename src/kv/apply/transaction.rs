@@ -16,13 +16,13 @@ use crate::base::limits::{CACHED_READS_WORK, STEP_REPLIES_BYTES};
 pub use crate::base::limits::{STEPS_MAX, TRANSACTION_MAX_BYTES};
 use crate::kv::commands::leases::RevokeLease;
 use crate::kv::commands::strings::SetRange;
+use crate::kv::legacy::rules;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::flags::CREATES_NO_KEY;
 use crate::kv::ops::{Cost, Source};
 use crate::kv::{
-    Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Mutation,
-    REMEMBERED_MAX_BYTES, Reply, Scope, Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write,
-    answer_too_long,
+    Budget, Code, Db, DbMut, Error, ExecutionBudget, LEASE_KEYS_MAX, Mutation, REMEMBERED_MAX_BYTES, Reply,
+    Scope, Shape, SizeLimits, Slice, Statement, Store, User, Watch, Write, answer_too_long,
 };
 
 /// The additional reply bytes available to reads when there are few steps. It affects no write, so releases may
@@ -70,7 +70,7 @@ impl Exec<'_> {
         user: &User,
     ) -> Reply {
         let store = db.read().store();
-        let may_roll_back = store.level() >= FeatureLevel::V4
+        let may_roll_back = rules::rolls_back_at_limits(store.level())
             && (budget.is_reduced() || !db.read().is_within_limits(self.steps));
         let mut checkpoint = may_roll_back.then(|| store.clone());
         let mut replies = Vec::with_capacity(self.steps.len());
@@ -280,7 +280,7 @@ impl DbMut<'_> {
         if let Some(extension) = budget.extension().filter(|_| !budget.is_cached()) {
             return extension.exceeded("too many bytes for one transaction").into();
         }
-        let text = match self.read().store().level() >= FeatureLevel::V4 {
+        let text = match rules::rolls_back_at_limits(self.read().store().level()) {
             true => "too many bytes for one transaction; nothing was done",
             false => "too many bytes for one transaction; this step was not done",
         };

@@ -9,6 +9,7 @@ use crate::kv::apply::control::level_too_low;
 use crate::kv::commands::generic::deletion::Delete;
 use crate::kv::commands::generic::sort::SortStore;
 use crate::kv::keyspace::hash_words;
+use crate::kv::legacy::rules;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING};
 use crate::kv::ops::{Cost, Feature};
@@ -66,7 +67,9 @@ impl Mutation {
     pub(crate) fn used_keys(&self, store: &Store) -> impl Iterator<Item = Used<'_>> {
         let scope = match self {
             // The node that runs a script records its commands, unless it has an older release.
-            Mutation::Script(script) if store.level() < FeatureLevel::V6 => Scope::Keys(&script.keys),
+            Mutation::Script(script) if !rules::scripts_record_uses(store.level()) => {
+                Scope::Keys(&script.keys)
+            }
             Mutation::Script(_) => Scope::Keys(&[]),
             Mutation::Set(set) if set.condition != Condition::Always => self.scope(),
             _ if self.is::<Delete>() || self.carries_all() && !store.policies().count_uses() => {
@@ -169,7 +172,7 @@ impl Write {
     /// applies the write.
     #[inline]
     pub(crate) fn with_memory_limit(&self, bytes: u64, cost: Cost, level: FeatureLevel) -> Option<Write> {
-        let limit = NonZeroU64::new(bytes).filter(|_| level >= FeatureLevel::V2)?;
+        let limit = NonZeroU64::new(bytes).filter(|_| rules::logs_memory_limit(level))?;
         cost.is_estimate().then(|| Write {
             memory_limit: Some(limit),
             ..self.clone()

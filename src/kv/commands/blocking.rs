@@ -8,8 +8,9 @@ use super::lists::{ListMove, ListMultiPop};
 use super::sorted_sets::SortedMultiPop;
 use crate::base::limits::BLOCKED_KEYS_MAX;
 use crate::kv::commands::prelude::*;
+use crate::kv::legacy::rules;
 use crate::kv::types::{Element, Score};
-use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Shape, Statement, ValueType};
+use crate::kv::{Blocking, Consumption, Pool, Shape, Statement, ValueType};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv) const BLOCKING_LISTS: &'static [Self] = &[
@@ -220,7 +221,7 @@ impl Blocking for BlockingPop {
     fn runs_at_once(&self, db: Db<'_>) -> bool {
         let mut records = self.sources().iter().filter_map(|key| db.get(key));
         let is_too_long = |key: &Bytes| key.len() > db.store().size_limits().key_max_bytes;
-        db.store().level() < FeatureLevel::V2
+        !rules::has_blocking_pops(db.store().level())
             || db.store().import().is_some()
             || self.keys.iter().skip(self.sources().len()).any(is_too_long)
             || records.any(|record| record.kind() != self.kind())

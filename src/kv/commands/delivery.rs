@@ -3,6 +3,7 @@
 use super::cache::set_with_policy;
 use super::database::SetSettings;
 use super::prelude::*;
+use crate::kv::legacy::rules;
 use crate::kv::state::delivery::{Delivery, keys_digest};
 use crate::kv::state::unconfirmed::{PATTERNS_MAX_BYTES, Patterns};
 use crate::kv::{DeliveryMode, FeatureLevel, Mutation, Policy, Store};
@@ -73,7 +74,7 @@ impl DeliveryKeys {
     /// Level 7 cannot tell an absent list from an empty one.
     pub(crate) fn entry(&self, level: FeatureLevel) -> Mutation {
         let (mode, except) = (self.mode, self.except.clone().unwrap_or_default());
-        match self.except.is_none() && level >= FeatureLevel::V8 {
+        match self.except.is_none() && rules::configures_mode_alone(level) {
             true => ConfigureDeliveryMode { mode }.into(),
             false => ConfigureDelivery { mode, except }.into(),
         }

@@ -9,11 +9,10 @@ use std::collections::{BTreeSet, VecDeque};
 use super::waiters::serving_budget;
 use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::key::Key;
+use crate::kv::legacy::rules;
 use crate::kv::state::offers::{Offer, Terms};
 use crate::kv::state::waiter::Queue;
-use crate::kv::{
-    Blocking, Budget, DbIndex, Error, FeatureLevel, Reply, Statement, Store, User, Waiter, encode_reply,
-};
+use crate::kv::{Blocking, Budget, DbIndex, Error, Reply, Statement, Store, User, Waiter, encode_reply};
 
 impl Store {
     /// Serves the waiters of the keys that the current entry has changed.
@@ -51,7 +50,7 @@ impl Store {
         executed: &mut u64,
     ) -> Option<Offer> {
         let source = op.first_ready(self.db(db))?;
-        let only_key = (self.level() < FeatureLevel::V6).then_some(source);
+        let only_key = (!rules::serves_in_order(self.level())).then_some(source);
         let Statement::Write(write) = op.attempt(only_key) else {
             return None;
         };

@@ -3,8 +3,9 @@
 use super::prelude::*;
 use crate::base::slot::{SlotRange, key_slot};
 use crate::kv::codec::fields::Reader;
+use crate::kv::legacy::rules;
 use crate::kv::state::shard::id_slot;
-use crate::kv::{FeatureLevel, Shard, Split, Store, UpdateWaiters, WaiterId};
+use crate::kv::{Shard, Split, Store, UpdateWaiters, WaiterId};
 
 operations! {
     writes {
@@ -139,7 +140,7 @@ impl Store {
         // The new shard may be meant for another deployment.
         self.roster = Bytes::new();
         let settings = &mut self.settings;
-        settings.level = settings.level.max(FeatureLevel::V4);
+        settings.level = settings.level.max(rules::SHARD_MIN_LEVEL);
         settings.shard = Some(Shard::owning(slots));
         self
     }

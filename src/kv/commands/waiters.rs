@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use super::collections::prelude::*;
 use crate::base::limits::EXECUTION_MIN_BYTES;
+use crate::kv::legacy::rules;
 use crate::kv::ops::budget::{LOOKUP_BYTES, WorkLimit};
 use crate::kv::state::offers::Offer;
 use crate::kv::state::waiters::Row;
-use crate::kv::{
-    Blocking, FeatureLevel, OfferId, REDELIVER_AFTER_MS, Store, WAITER_BYTES, Waiter, WaiterId, decode_reply,
-};
+use crate::kv::{Blocking, OfferId, REDELIVER_AFTER_MS, Store, WAITER_BYTES, Waiter, WaiterId, decode_reply};
 
 operations! {
     writes {
@@ -197,7 +196,7 @@ impl Store {
     /// Removes the waiting moves, so that their nodes check their rights and register them again. Except at level 5,
     /// a move shows its element to other clients before its offer is accepted.
     pub(super) fn evict_waiting_moves(&mut self) {
-        if self.level() == FeatureLevel::V5 {
+        if rules::reserves_for_waiters(self.level()) {
             return;
         }
         let is_move = |op: Arc<dyn Blocking>| op.destination().is_some();
@@ -261,9 +260,9 @@ impl WriteOp for UpdateWaiters {
                 store.waiters.put(waiter, None);
             }
         }
-        if store.level() >= FeatureLevel::V6 {
+        if rules::serves_in_order(store.level()) {
             undone.serve_again(store, &self.added);
-        } else if store.level() == FeatureLevel::V5 && !store.is_fenced() {
+        } else if rules::reserves_for_waiters(store.level()) && !store.is_fenced() {
             // The waiter of an evicted node may only be paused, and then still needs the key.
             let is_cancelled = |row: &Row| !self.evicted.contains(&row.waiter.id.node);
             store.reserve_after(&self.added, &removed, is_cancelled);

@@ -6,4 +6,5 @@
 //! Every layer of the state machine asks this module, so it uses none of them. The old effects that need the state are
 //! in `commands::legacy`: the offers of level 4, the reservations of level 5 and the logged `SCAN`.
 
+pub(super) mod rules;
 pub(super) mod sizes;

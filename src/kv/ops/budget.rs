@@ -21,6 +21,7 @@ use crate::base::limits::{
     WRITE_WORK_BYTES,
 };
 use crate::base::rng::Rng;
+use crate::kv::legacy::rules;
 use crate::kv::reply::double::{format_17_digits, format_double};
 use crate::kv::types::Score;
 use crate::kv::{
@@ -65,7 +66,7 @@ pub(crate) enum WorkLimit {
 
 impl WorkLimit {
     pub(in crate::kv) fn at(level: FeatureLevel) -> WorkLimit {
-        if level >= FeatureLevel::V3 {
+        if rules::has_large_work_limit(level) {
             WorkLimit::Level3
         } else {
             WorkLimit::Level2
@@ -364,7 +365,7 @@ impl Budget {
         if self.trimmed > WRITE_WORK_BYTES.max(self.work_max) {
             return Err(self.too_much_work());
         }
-        let mut unlimited = Budget::for_entry(false, WorkLimit::Slice(u64::MAX, FeatureLevel::V4));
+        let mut unlimited = Budget::for_entry(false, WorkLimit::Slice(u64::MAX, rules::TRIMMING_LEVEL));
         pay(&mut unlimited)?;
         self.trimmed += unlimited.work;
         Ok(())
@@ -498,7 +499,7 @@ impl Budget {
     pub(in crate::kv) fn format(&self, score: Score) -> String {
         match self.limit {
             WorkLimit::Level3 => format_double(score.get()),
-            WorkLimit::Slice(_, level) if level >= FeatureLevel::V3 => format_double(score.get()),
+            WorkLimit::Slice(_, level) if rules::formats_shortest_scores(level) => format_double(score.get()),
             WorkLimit::Level2 | WorkLimit::Slice(..) => format_17_digits(score.get()),
         }
     }

@@ -11,9 +11,10 @@ use crate::base::rope::{Rope, WRITE_OVERHEAD_BYTES};
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::keyspace::{Keyspace, KeyspaceMut, Lifetime, Record};
+use crate::kv::legacy::rules;
 use crate::kv::types::Collection;
 use crate::kv::types::value::{Text, Value};
-use crate::kv::{DbIndex, Error, FeatureLevel, Message, Store, ValueType};
+use crate::kv::{DbIndex, Error, Message, Store, ValueType};
 
 /// From level 3, a partial write that leaves a string longer than this makes it a rope. It affects the state hash.
 pub(in crate::kv) const FLAT_MAX_BYTES: usize = 8 << 10;
@@ -253,7 +254,7 @@ impl DbMut<'_> {
             && data.len() == length
         {
             self.put(key, data, kept.unwrap_or_default());
-        } else if length > FLAT_MAX_BYTES && self.store.level() >= FeatureLevel::V3 {
+        } else if length > FLAT_MAX_BYTES && rules::stores_ropes(self.store.level()) {
             let revision = self.store.applied;
             self.keys().write_rope(key, parts, revision);
         } else {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::kv::legacy::rules;
 use crate::kv::state::unconfirmed::Patterns;
-use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, DbSet, DeliveryMode, FeatureLevel, Policy, Store};
+use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX, DbSet, DeliveryMode, Policy, Store};
 
 impl Store {
     /// The settings that a state [inherits](Store::inherit), in the order in which to [adopt](Store::adopt) them.
@@ -33,7 +34,7 @@ impl Store {
         if let Some(patterns) = old.unconfirmed.patterns() {
             self.unconfirmed.set_patterns(&patterns.text);
         }
-        if self.level() >= FeatureLevel::V7 {
+        if rules::has_delivery(self.level()) {
             self.unconfirmed.set_delivery(old.unconfirmed.delivery().clone());
         }
         let (new, old) = (&mut self.settings, &old.settings);
@@ -62,7 +63,7 @@ impl Store {
 
     /// Sets one of them in a loaded state. Returns `None`, without a change, if the value is invalid or does not apply.
     pub(crate) fn adopt(&mut self, name: &str, value: &[u8]) -> Option<()> {
-        let (text, has_delivery) = (str::from_utf8(value).ok(), self.level() >= FeatureLevel::V7);
+        let (text, has_delivery) = (str::from_utf8(value).ok(), rules::has_delivery(self.level()));
         let mut delivery = self.unconfirmed.delivery().clone();
         match name {
             "databases" => self.extend_databases(text?.parse().ok().filter(|count| *count <= DATABASES_MAX)?),
@@ -93,6 +94,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::FeatureLevel;
 
     const VALUES: [&[u8]; 6] = [
         b"32",

@@ -8,6 +8,7 @@
 //! up to [`footprint`] for it, which `limits.max_resident_memory` covers.
 
 use super::store::footprint;
+use crate::kv::legacy::rules;
 use crate::kv::{FeatureLevel, Store};
 
 /// What `maxmemory` counts for keys besides their names and values: Redis's entry and bucket for each, and its second
@@ -34,7 +35,7 @@ impl MaxMemory {
     pub(crate) fn set_at(level: FeatureLevel, bytes: u64, replaces_limit: bool) -> MaxMemory {
         MaxMemory {
             bytes,
-            counts_memory: bytes > 0 && level >= FeatureLevel::V6 && !replaces_limit,
+            counts_memory: bytes > 0 && rules::limits_real_memory(level) && !replaces_limit,
         }
     }
 

@@ -3,7 +3,8 @@
 //! Its owner and users with access to all keys may do everything. What has no owner keeps the rules of 0.1.0: anyone
 //! may use it, but revoking or inspecting a lease needs access to all keys, because anyone's keys may be on it.
 
-use crate::kv::{Error, FeatureLevel, Store, User};
+use crate::kv::legacy::rules;
+use crate::kv::{Error, Store, User};
 
 /// What a command does with a lease or a session.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +30,7 @@ impl Access {
 impl Store {
     /// Allows access to a lease or session that does not exist: the command itself reports that.
     pub(in crate::kv) fn check_access(&self, access: Access, user: &User) -> Result<(), Error> {
-        if self.level() < FeatureLevel::V2 {
+        if !rules::has_owners(self.level()) {
             return access.check_ownerless(user);
         }
         let (kind, id, owner) = match access {

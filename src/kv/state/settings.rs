@@ -1,6 +1,7 @@
 //! The replicated settings of the cluster.
 
 use crate::kv::keyspace::hash_words;
+use crate::kv::legacy::rules;
 use crate::kv::state::cache::Eviction;
 use crate::kv::{
     DATABASES_DEFAULT, DbIndex, DbSet, Error, EventFilter, FeatureLevel, Import, NODE_MAX_ENTRIES, Shard,
@@ -35,7 +36,7 @@ pub(in crate::kv) struct Settings {
 impl Settings {
     #[inline]
     pub(in crate::kv) fn databases(&self) -> u16 {
-        match self.level >= FeatureLevel::V3 {
+        match rules::has_databases(self.level) {
             true => DATABASES_DEFAULT + self.added_databases,
             false => 1,
         }
@@ -43,7 +44,7 @@ impl Settings {
 
     /// The contribution to the state hash. It is 0 at the base level, where hashes must match those of 0.1.0.
     pub(in crate::kv) fn weight(&self) -> u64 {
-        if self.level == FeatureLevel::BASE {
+        if !rules::hashes_settings(self.level) {
             return 0;
         }
         let tag = u64::from_le_bytes(*b"settings");

@@ -11,6 +11,7 @@ use super::settings::Settings;
 use crate::kv::keyspace::changes::Change;
 use crate::kv::keyspace::journal::Journal;
 use crate::kv::keyspace::{COLD_FROM, Record, copy_or_nil, hash_words};
+use crate::kv::legacy::rules;
 use crate::kv::state::dedup::once::Tokens;
 use crate::kv::state::dedup::session::Sessions;
 use crate::kv::state::lease::Leases;
@@ -20,8 +21,7 @@ use crate::kv::state::stored_users::StoredUsers;
 use crate::kv::state::unconfirmed::Unconfirmed;
 use crate::kv::state::waiters::Waiters;
 use crate::kv::{
-    DatabaseSize, DbIndex, FeatureLevel, Garbage, LOOKUP_BATCH_SIZE, Lookups, Message, RelayStamp, Reply,
-    SizeLimits, View,
+    DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Lookups, Message, RelayStamp, Reply, SizeLimits, View,
 };
 
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
@@ -227,8 +227,8 @@ impl Store {
     pub(crate) fn saved_bytes(&self) -> u64 {
         let totals = self.databases.totals();
         match self.level() {
-            level if level >= FeatureLevel::V6 => totals.saved_bytes,
-            FeatureLevel::V5 => totals.saved_bytes - totals.saved_in_large_sets,
+            level if rules::packs_large_sets(level) => totals.saved_bytes,
+            level if rules::packs_collections(level) => totals.saved_bytes - totals.saved_in_large_sets,
             _ => 0,
         }
     }
@@ -333,8 +333,8 @@ impl Store {
     /// Must follow each command of a script, before which the entry had this many changes.
     #[inline]
     pub(in crate::kv) fn merge_changes(&mut self, from: usize) {
-        if self.level() >= crate::kv::FeatureLevel::V5 {
-            let keeps_first = self.level() >= crate::kv::FeatureLevel::V6 && !self.waiters.is_empty();
+        if rules::merges_script_changes(self.level()) {
+            let keeps_first = rules::keeps_first_change(self.level()) && !self.waiters.is_empty();
             self.journal.changes.merge_collections(from, keeps_first);
         }
     }

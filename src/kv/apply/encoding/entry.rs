@@ -206,7 +206,7 @@ fn control_entry(input: Bytes) -> Result<(u64, Control), Malformed> {
 /// Reads a feature level that this release supports.
 pub(in crate::kv) fn level(reader: &mut Reader) -> Result<FeatureLevel, Malformed> {
     match u32::try_from(reader.number()?).map(FeatureLevel) {
-        Ok(level) if level < FeatureLevel::BASE => Err(reader.malformed("feature level 0 does not exist")),
+        Ok(FeatureLevel(0)) => Err(reader.malformed("feature level 0 does not exist")),
         Ok(level) if level <= FeatureLevel::LATEST => Ok(level),
         _ => {
             Err(reader.malformed("its feature level is higher than this release supports; upgrade raftline"))

@@ -9,6 +9,7 @@
 
 use crate::base::limits::{EXECUTION_MAX_BYTES, EXECUTION_MIN_BYTES, SCRIPT_COPIES};
 use crate::kv::apply::encoding::FIXED_FIELDS_BYTES;
+use crate::kv::legacy::rules;
 use crate::kv::ops::flags::ADDS_NO_DATA;
 use crate::kv::{Error, ExecutionBudget, FeatureLevel, Mutation, STEPS_MAX, SizeLimits, err};
 
@@ -52,7 +53,7 @@ impl Charges {
     }
 
     fn counts_copies(&self) -> bool {
-        self.execution.is_some() && self.level >= FeatureLevel::V5
+        self.execution.is_some() && rules::charges_script_copies(self.level)
     }
 
     /// Adds a command that names `keys` keys, and has left `events` changes and messages.

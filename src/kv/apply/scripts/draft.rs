@@ -8,12 +8,13 @@ use super::effects::Effects;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::codec::reply::encode_reply_within;
 use crate::kv::commands::scripts::AddScript;
+use crate::kv::legacy::rules;
 use crate::kv::ops::Operation;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
-    Budget, Code, DbIndex, Error, ExecutionBudget, FeatureLevel, LEASE_KEYS_MAX, Lookups, Mutation,
-    REMEMBERED_MAX_BYTES, Reply, Scope, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write,
-    answer_too_long, decode_reply, encode_reply, err,
+    Budget, Code, DbIndex, Error, ExecutionBudget, LEASE_KEYS_MAX, Lookups, Mutation, REMEMBERED_MAX_BYTES,
+    Reply, Scope, Select, Statement, Store, TRANSACTION_MAX_BYTES, Write, answer_too_long, decode_reply,
+    encode_reply, err,
 };
 
 /// The maximum number of items in a reply that another node can decode, unless it is in an entry of level 4.
@@ -184,8 +185,8 @@ impl<'a> Draft<'a> {
         if let Some(feature) = write.feature().filter(|feature| feature.level > level) {
             return Ok(level_too_low(feature.level));
         }
-        if level < FeatureLevel::V4 && write.long_name().is_some() {
-            return Ok(level_too_low(FeatureLevel::V4));
+        if level < rules::LONG_NAMES_LEVEL && write.long_name().is_some() {
+            return Ok(level_too_low(rules::LONG_NAMES_LEVEL));
         }
         if let Some(error) = write.validation_error(self.store.size_limits()) {
             return Ok(error);

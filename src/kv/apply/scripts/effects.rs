@@ -10,6 +10,7 @@ use crate::kv::apply::encoding::SCRIPT_EFFECTS;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::codec::reply::read_reply;
+use crate::kv::legacy::rules;
 use crate::kv::ops::{Cost, Feature, Operation, WriteOp};
 use crate::kv::{
     Budget, Code, Db, DbMut, Error, ExecutionBudget, FeatureLevel, Malformed, Mutation, Reply, Scope,
@@ -89,7 +90,8 @@ impl WriteOp for Effects {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
         // The replies of the writes are not cached, even if the script's is.
         let inner = &mut Budget::for_entry(false, budget.limit());
-        let extension = (db.read().store().level() >= FeatureLevel::V4).then_some(ExecutionBudget::MAX);
+        let extension =
+            rules::extends_script_writes(db.read().store().level()).then_some(ExecutionBudget::MAX);
         let mut execute = |write: &Mutation| {
             inner.extend(extension);
             let changes = db.read().store().changes().len();

@@ -5,6 +5,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::kv::apply::encoding::{EXTENDED_SCRIPT_REQUEST, SCRIPT_REQUEST};
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
+use crate::kv::legacy::rules;
 use crate::kv::ops::flags::{ONLY_REMOVES, OpFlags, RETURNS_VALUES};
 use crate::kv::ops::{Feature, Operation};
 use crate::kv::{
@@ -123,7 +124,7 @@ impl Store {
     pub(crate) fn runs_without_entry(&self, request: &Write) -> bool {
         let is_cached =
             |script: &ScriptRequest| script.source.is_none() || self.has_script(&script.id, false);
-        self.level() >= FeatureLevel::V2 && request.mutation.first_script().is_some_and(is_cached)
+        rules::has_scripts(self.level()) && request.mutation.first_script().is_some_and(is_cached)
     }
 }
 

@@ -7,7 +7,7 @@ use super::live::{self, Entries};
 use super::prelude::*;
 use crate::base::glob::Glob;
 use crate::base::rng::Rng;
-use crate::kv::FeatureLevel;
+use crate::kv::legacy::rules;
 
 operations! {
     writes {}
@@ -167,7 +167,7 @@ impl TableScan {
         const ORDERED_NAME_MAX_BYTES: usize = 64;
         let table = self.kind.table(db, &self.key)?;
         let (cursor, entries) = table.scan(self.cursor, to_usize(self.count));
-        if !table.is_small() || self.kind == Kind::Hash || db.store().level() < FeatureLevel::V3 {
+        if !table.is_small() || self.kind == Kind::Hash || !rules::orders_small_scans(db.store().level()) {
             return Ok((cursor, Box::new(entries)));
         }
         let mut entries: Vec<_> = entries.collect();

@@ -4,12 +4,13 @@
 
 use super::metadata::Revision;
 use crate::kv::commands::prelude::*;
+use crate::kv::legacy::rules;
 use crate::kv::{FeatureLevel, Get, ValueType};
 
 /// The approximate overhead of a key, and what a collection adds to it. `ONCE` and `SEQ` cache replies, so the numbers
 /// of a released feature level never change.
 fn overhead_bytes(level: FeatureLevel) -> (usize, usize) {
-    if level >= FeatureLevel::V3 {
+    if rules::reports_small_overhead(level) {
         (88, 32)
     } else {
         (112, 160)
@@ -101,9 +102,9 @@ impl Describe {
     /// Converts the store's reply, or that of the `GET`, into the client's.
     pub(crate) fn finish(&self, reply: Reply) -> Reply {
         match reply {
-            Reply::Value(string) => self.of(ValueType::String, string.len(), FeatureLevel::BASE),
+            Reply::Value(string) => self.of(ValueType::String, string.len(), rules::DESCRIBED_GET_LEVEL),
             Reply::Integer(0) => Reply::Nil,
-            Reply::Integer(_) => self.of(ValueType::String, 0, FeatureLevel::BASE),
+            Reply::Integer(_) => self.of(ValueType::String, 0, rules::DESCRIBED_GET_LEVEL),
             Reply::List(mut description) => description.pop().unwrap_or(Reply::Nil),
             reply => reply,
         }

@@ -9,7 +9,8 @@
 use crate::base::glob::Glob;
 use crate::kv::commands::collections::arguments::INVALID_COUNT;
 use crate::kv::commands::collections::prelude::*;
-use crate::kv::{FeatureLevel, KEY_MAX_BYTES, Scan, ScriptRequest, Sha, Statement, ValueType, prefix_end};
+use crate::kv::legacy::rules;
+use crate::kv::{KEY_MAX_BYTES, Scan, ScriptRequest, Sha, Statement, ValueType, prefix_end};
 
 /// `RANDOMKEY` picks among this many keys at the start of the keyspace, because the tree cannot seek by rank.
 const CANDIDATES_MAX: usize = 16 << 10;
@@ -231,7 +232,7 @@ impl ReadOp for ListKeys {
         let (glob, mut keys) = (Glob::new(&self.pattern), Vec::new());
         // Matching never backtracks into the literal prefix.
         let literal = match self.prefix.len() {
-            KEY_MAX_BYTES if db.store().level() >= FeatureLevel::V4 => glob.prefix().len(),
+            KEY_MAX_BYTES if rules::discounts_long_prefixes(db.store().level()) => glob.prefix().len(),
             len => len,
         };
         let passes = self.pattern.len().saturating_sub(literal).max(1);

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use crate::kv::commands::collections::prelude::*;
 use crate::kv::keyspace::Record;
-use crate::kv::{FeatureLevel, Text, Used};
+use crate::kv::legacy::rules;
+use crate::kv::{Text, Used};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const SORT: &'static [Self] = &[
@@ -194,7 +195,7 @@ impl Options {
         if self.alpha {
             return Ok(SortKey::Text(text));
         }
-        let parse = if db.store().level() >= FeatureLevel::V3 {
+        let parse = if rules::sorts_hex_numbers(db.store().level()) {
             Score::parse
         } else {
             Score::parse_decimal

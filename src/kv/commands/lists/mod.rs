@@ -4,7 +4,7 @@ pub(in crate::kv) mod elements;
 
 use super::collections::prelude::*;
 use super::redelivery::PopKind;
-use crate::kv::FeatureLevel;
+use crate::kv::legacy::rules;
 
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 
@@ -241,7 +241,7 @@ impl ListMove {
             return Ok(());
         };
         // Level 4 does not undo a rotation. Removing the only element of a list would drop its expiry.
-        let is_undone = self.from != self.to || len > 1 && db.read().store().level() >= FeatureLevel::V6;
+        let is_undone = self.from != self.to || len > 1 && rules::undoes_rotations(db.read().store().level());
         if is_undone {
             db.edit::<Lists>(&self.to, "lrem", |list| {
                 list.remove(self.to_end.window(0..len, offset, 1));

@@ -7,8 +7,9 @@ use super::arguments::ReadOptions;
 use super::prelude::*;
 use super::replies::{by_key, has_capacity};
 use super::returned::RETURNED;
+use crate::kv::legacy::rules;
 use crate::kv::types::stream::{DELIVERY_BYTES, GROUP_NAME_MAX_BYTES, StreamEntry};
-use crate::kv::{Blocking, Consumption, FeatureLevel, Pool, Statement};
+use crate::kv::{Blocking, Consumption, Pool, Statement};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const STREAM_DELIVERY: &'static [Self] =
@@ -208,8 +209,8 @@ impl WriteOp for GroupRead {
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         check_name(&self.consumer)?;
-        let is_level_4 = db.read().store().level() >= FeatureLevel::V4;
-        if is_level_4 && self.consumer == RETURNED {
+        let level = db.read().store().level();
+        if rules::reserves_returned_consumer(level) && self.consumer == RETURNED {
             return Err(err(
                 "this consumer name is reserved for entries that return to their group",
             ));
@@ -217,6 +218,7 @@ impl WriteOp for GroupRead {
         let (read, mut found) = (db.read(), Vec::new());
         // With whether clients must notice the change.
         let mut groups: BTreeMap<&Bytes, (Group, bool)> = BTreeMap::new();
+        let is_always_write = !rules::hides_empty_group_reads(level);
         let mut run = Delivering {
             op: self,
             db: read,
@@ -228,7 +230,9 @@ impl WriteOp for GroupRead {
         for (key, start) in self.keys.iter().zip(&self.starts) {
             let (stream, group) = self.find(read, key)?;
             run.budget.lookups(4)?;
-            let (group, is_write) = groups.entry(key).or_insert_with(|| (group.clone(), !is_level_4));
+            let (group, is_write) = groups
+                .entry(key)
+                .or_insert_with(|| (group.clone(), is_always_write));
             group.put_consumer(&self.consumer, run.now_ms, None);
             let entries = match start {
                 Some(after) => run.history(key, stream, group, *after)?,

@@ -5,8 +5,9 @@
 
 use super::delivery::GroupRead;
 use super::prelude::*;
+use crate::kv::Shape;
+use crate::kv::legacy::rules;
 use crate::kv::types::stream::Consumer;
-use crate::kv::{FeatureLevel, Shape};
 
 pub(super) const RETURNED: &[u8] = b"__raftline__:returned";
 
@@ -15,7 +16,7 @@ impl Db<'_> {
     pub(super) fn returned(self, group: &Group) -> Option<&Consumer> {
         group
             .consumer(RETURNED)
-            .filter(|_| self.store().level() >= FeatureLevel::V4)
+            .filter(|_| rules::reserves_returned_consumer(self.store().level()))
     }
 
     pub(super) fn returned_len(self, group: &Group) -> usize {

@@ -10,7 +10,8 @@ use super::prelude::*;
 use crate::kv::commands::generic::expiry::{ExpiryOption, expiry_unit, new_expiry, positive_moment};
 use crate::kv::commands::leases::lease_id;
 use crate::kv::keyspace::copy_or_nil;
-use crate::kv::{Condition, FeatureLevel, Get, Set, SetAnswer, SetExpiry};
+use crate::kv::legacy::rules;
+use crate::kv::{Condition, Get, Set, SetAnswer, SetExpiry};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const STRINGS: &'static [Self] = &[
@@ -598,7 +599,7 @@ impl WriteOp for SetRange {
         }
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(value.len());
-        if end > REDIS_MAX_BYTES && db.read().store().level() >= FeatureLevel::V4 {
+        if end > REDIS_MAX_BYTES && rules::checks_redis_string_limit(db.read().store().level()) {
             return Err(err("string exceeds maximum allowed size (proto-max-bulk-len)"));
         }
         if end > max_bytes {
