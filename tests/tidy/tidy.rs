@@ -1,6 +1,7 @@
 //! What the compiler does not check: that layers point down, that the wire format stays in its place, and that
 //! files keep to the sizes that a reader can hold.
 
+mod levels;
 mod stages;
 mod suites;
 
