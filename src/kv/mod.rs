@@ -93,7 +93,7 @@ pub(crate) use apply::pace::Pace;
 pub(crate) use apply::pending::PendingChanges;
 pub(crate) use apply::scripts::draft::{Draft, Evaluation};
 pub(crate) use apply::scripts::prepared::Prepared;
-pub(crate) use apply::write::{Dedup, Unsupported};
+pub(crate) use apply::write::Dedup;
 pub(crate) use commands::args::{Args, Argv, Span, err};
 pub(crate) use commands::cache::{
     ConfigureCacheDatabases, EvictKeys, GetCacheDatabases, ReplaceMemoryLimit, SetEviction,

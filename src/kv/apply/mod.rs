@@ -24,6 +24,5 @@ pub(super) mod scripts;
 mod serve;
 mod sources;
 mod string_copies;
-mod targets;
 pub(super) mod transaction;
 pub(super) mod write;

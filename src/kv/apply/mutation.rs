@@ -148,12 +148,6 @@ impl Mutation {
                 .all(|step| step.mutation().is_none_or(|write| write.selects().is_some()))
     }
 
-    /// Whether it or one of its steps is `SELECT`.
-    pub(crate) fn has_select(&self) -> bool {
-        let steps = self.steps().iter().filter_map(|step| step.mutation());
-        steps.chain([self]).any(|write| write.selects().is_some())
-    }
-
     /// Whether it is `FLUSHDB` or `FLUSHALL`.
     #[inline]
     pub(crate) fn flushes(&self) -> bool {
@@ -169,32 +163,6 @@ impl Mutation {
     pub(in crate::kv) fn deletes_in_bulk(&self) -> bool {
         let mut steps = self.steps().iter().filter_map(Statement::mutation);
         self.has(DELETES_IN_BULK) || steps.any(Mutation::deletes_in_bulk)
-    }
-
-    /// Replaces the operations above `level` that have a substitute.
-    pub(in crate::kv) fn substitute(&mut self, level: FeatureLevel) {
-        match self {
-            Mutation::Op(op) if op.feature().is_some_and(|feature| feature.level > level) => {
-                if let Some(substitute) = op.substitute() {
-                    *self = substitute;
-                }
-            }
-            Mutation::Script(request) if level < FeatureLevel::V3 => request.is_select_rejected = false,
-            Mutation::Transaction { steps, .. } => {
-                for step in steps {
-                    match step {
-                        Statement::Write(write) => write.substitute(level),
-                        Statement::Read(read) if level < FeatureLevel::V2 => {
-                            if let Some(substitute) = read.op().substitute() {
-                                *read = substitute;
-                            }
-                        }
-                        Statement::Read(_) => {}
-                    }
-                }
-            }
-            _ => {}
-        }
     }
 
     /// The error for a mutation that is invalid in any state.

@@ -53,23 +53,12 @@ pub(crate) enum Dedup {
     Seq { session: u64, n: u64 },
 }
 
-/// Why a write cannot run at a feature level.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Unsupported {
-    Needs(Feature),
-    /// Only the owner would be allowed to do this, and the level has no owners.
-    Denied(Error),
-}
-
 impl Mutation {
     /// The keys that it protects from eviction even if it changes nothing. The revision of a key that it overwrites
     /// shows when that was used, but not how often.
     pub(crate) fn used_keys(&self, store: &Store) -> impl Iterator<Item = Used<'_>> {
         let scope = match self {
-            // The node that runs a script records its commands, unless it has an older release.
-            Mutation::Script(script) if !rules::scripts_record_uses(store.level()) => {
-                Scope::Keys(&script.keys)
-            }
+            // The node that runs a script records its commands.
             Mutation::Script(_) => Scope::Keys(&[]),
             Mutation::Set(set) if set.condition != Condition::Always => self.scope(),
             _ if self.is::<Delete>() || self.carries_all() && !store.policies().count_uses() => {
@@ -165,14 +154,14 @@ impl Write {
         store.db(self.db)
     }
 
-    /// Returns this write with the leader's `max_memory`, or `None` if it needs no change at this level.
+    /// Returns this write with the leader's `max_memory`, or `None` if it needs no change.
     ///
     /// The growth from a copy or an edit depends on entries that the leader has not applied yet, so the check before
     /// proposing is only an estimate. With the limit in the entry, every node makes the same exact check when it
     /// applies the write.
     #[inline]
-    pub(crate) fn with_memory_limit(&self, bytes: u64, cost: Cost, level: FeatureLevel) -> Option<Write> {
-        let limit = NonZeroU64::new(bytes).filter(|_| rules::logs_memory_limit(level))?;
+    pub(crate) fn with_memory_limit(&self, bytes: u64, cost: Cost) -> Option<Write> {
+        let limit = NonZeroU64::new(bytes)?;
         cost.is_estimate().then(|| Write {
             memory_limit: Some(limit),
             ..self.clone()
@@ -272,67 +261,13 @@ impl Write {
             .map_or(of_prefixes, |feature| feature.level.max(of_prefixes))
     }
 
-    /// What keeps a cluster at `level`, which is at least the floor, from logging it.
+    /// What keeps a cluster at `level` from logging it.
     #[inline]
     pub(crate) fn feature_above(&self, level: FeatureLevel) -> Option<Feature> {
         if level >= FeatureLevel::LATEST {
             return None;
         }
         self.mutation.feature().filter(|feature| feature.level > level)
-    }
-
-    /// Returns the equivalent for a cluster at `level`, or `None` if the write needs no change.
-    ///
-    /// The base level has no owners, so the user is checked here and then omitted.
-    pub(crate) fn lowered_to(&self, level: FeatureLevel) -> Result<Option<Write>, Unsupported> {
-        if level >= FeatureLevel::LATEST {
-            return Ok(None);
-        }
-        if level < FeatureLevel::V4 {
-            self.check_older_limits(level).map_err(Unsupported::Needs)?;
-        }
-        if level >= self.level() {
-            return Ok(None);
-        }
-        let mut lowered = self.clone();
-        lowered.mutation.substitute(level);
-        if self.db != DbIndex::ZERO && level < FeatureLevel::V3 {
-            return Err(Unsupported::Needs(Feature::DATABASES));
-        }
-        if let Some(feature) = lowered.mutation.feature().filter(|feature| feature.level > level) {
-            return Err(Unsupported::Needs(feature));
-        }
-        if level >= FeatureLevel::V2 {
-            return Ok(Some(lowered));
-        }
-        self.check_ownerless().map_err(Unsupported::Denied)?;
-        Ok(Some(Write {
-            user: User::ANONYMOUS,
-            ..lowered
-        }))
-    }
-
-    /// Fails if a `level` below 4 would reject the write's sizes or ignore its permissions. This is not part of
-    /// [`Write::level`]: such a write may be in the log of a lower level, where it fails in its own way.
-    fn check_older_limits(&self, level: FeatureLevel) -> Result<(), Feature> {
-        let needs = |level, name| Err(Feature { level, name });
-        if level < FeatureLevel::V3
-            && let Some(name) = self.mutation.beyond_base_limits()
-        {
-            return needs(FeatureLevel::V3, name);
-        }
-        if let Some(name) = self.mutation.long_name() {
-            return needs(FeatureLevel::V4, name);
-        }
-        // An older leader does not check the permission for `SELECT` in a script.
-        let grants = self
-            .mutation
-            .first_script()
-            .and_then(|script| script.grants.as_deref());
-        if grants.is_some_and(|grants| grants.denies_select()) {
-            return needs(FeatureLevel::V4, "a script of a user who may not run SELECT");
-        }
-        Ok(())
     }
 
     #[inline]

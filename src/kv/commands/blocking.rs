@@ -221,8 +221,7 @@ impl Blocking for BlockingPop {
     fn runs_at_once(&self, db: Db<'_>) -> bool {
         let mut records = self.sources().iter().filter_map(|key| db.get(key));
         let is_too_long = |key: &Bytes| key.len() > db.store().size_limits().key_max_bytes;
-        !rules::has_blocking_pops(db.store().level())
-            || db.store().import().is_some()
+        db.store().import().is_some()
             || self.keys.iter().skip(self.sources().len()).any(is_too_long)
             || records.any(|record| record.kind() != self.kind())
     }

@@ -77,15 +77,6 @@ impl WriteOp for ReplaceMemoryLimit {
         Ok(Reply::Ok)
     }
 
-    /// A lower level has no other unit.
-    fn substitute(&self) -> Option<Mutation> {
-        let write = SetEviction {
-            others: self.others.clone(),
-            policy: self.policy,
-            max_memory_bytes: Some(self.bytes),
-        };
-        Some(write.into())
-    }
 }
 
 pub(super) fn set_with_policy(

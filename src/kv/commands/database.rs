@@ -103,9 +103,6 @@ impl WriteOp for FlushDatabases {
         !db.store().is_empty()
     }
 
-    fn substitute(&self) -> Option<Mutation> {
-        Some(FlushAll {}.into())
-    }
 }
 
 /// A step of a transaction or of a script's effects. On its own it only reports whether the database exists.

@@ -71,10 +71,9 @@ impl DeliveryKeys {
         keys_digest(self.mode, self.except.as_deref().unwrap_or_default())
     }
 
-    /// Level 7 cannot tell an absent list from an empty one.
-    pub(crate) fn entry(&self, level: FeatureLevel) -> Mutation {
+    pub(crate) fn entry(&self) -> Mutation {
         let (mode, except) = (self.mode, self.except.clone().unwrap_or_default());
-        match self.except.is_none() && rules::configures_mode_alone(level) {
+        match self.except.is_none() {
             true => ConfigureDeliveryMode { mode }.into(),
             false => ConfigureDelivery { mode, except }.into(),
         }

@@ -352,8 +352,4 @@ impl WriteOp for FlushLibraries {
         Ok(Reply::Ok)
     }
 
-    /// A lower level has no libraries, so a write of no keys has the same effect and reply.
-    fn substitute(&self) -> Option<Mutation> {
-        Some(MultiSet { pairs: Vec::new() }.into())
-    }
 }

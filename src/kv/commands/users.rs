@@ -210,9 +210,4 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_lower_feature_level_has_no_users() {
-        let write = Write::new(set("a", []).into(), None);
-        assert!(write.lowered_to(FeatureLevel::V2).is_err());
-    }
 }

@@ -121,11 +121,6 @@ pub(crate) trait WriteOp: Operation + Any {
         None
     }
 
-    /// A write of a lower level that has the same effect in a cluster below this one's feature level.
-    fn substitute(&self) -> Option<Mutation> {
-        None
-    }
-
     /// Appends the command for the console of `raftline dev`. It must never show a password or its hash.
     fn describe(&self, line: &mut Line) {
         self.describe_generally(line);
@@ -139,11 +134,6 @@ pub(crate) trait ReadOp: Operation + Any {
 
     /// See [`WriteOp::blocking`].
     fn blocking(&self) -> Option<Arc<dyn Blocking>> {
-        None
-    }
-
-    /// A read of the base level whose reply the caller also accepts.
-    fn substitute(&self) -> Option<Read> {
         None
     }
 

@@ -28,6 +28,11 @@ impl Access {
 }
 
 impl Store {
+    /// Whether the entries at this level name their user.
+    pub(crate) fn records_users(&self) -> bool {
+        rules::has_owners(self.level())
+    }
+
     /// Allows access to a lease or session that does not exist: the command itself reports that.
     pub(in crate::kv) fn check_access(&self, access: Access, user: &User) -> Result<(), Error> {
         if !rules::has_owners(self.level()) {

@@ -424,22 +424,6 @@ fn a_stored_result_detaches_the_key_from_its_lease() {
     assert_eq!(strings(run(&mut store, "SMEMBERS k")), ["a"]);
 }
 
-#[test]
-fn the_base_level_has_no_collections_but_still_describes_strings() {
-    assert!(
-        transaction(vec![statement("HSET h f v")])
-            .lowered_to(FeatureLevel::BASE)
-            .is_err()
-    );
-    let describe = Describe {
-        key: "k".into(),
-        property: Property::Memory,
-    };
-    let lowered = transaction(vec![describe.to_read().into()]).lowered_to(FeatureLevel::BASE);
-    assert_eq!(lowered, Ok(Some(transaction(vec![statement("GET k")]))));
-    assert_eq!(describe.finish(Reply::Value("abc".into())), Reply::Integer(116));
-}
-
 /// Logs and snapshots store these bytes, and nodes compare this digest.
 #[test]
 fn golden() {

@@ -8,7 +8,7 @@ use crate::base::rng::Rng;
 use crate::kv::commands::database::SetDatabases;
 use crate::kv::{
     Command, DbIndex, Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Scan, Select,
-    Statement, Store, Unsupported, User, Watch, Write,
+    Statement, Store, User, Watch, Write,
 };
 
 type Contents = BTreeMap<Vec<u8>, Bytes>;
@@ -221,31 +221,12 @@ fn the_number_of_databases_is_replicated_and_only_grows() {
 
 #[test]
 fn below_level_3_only_database_0_is_usable() {
-    let app = User::new("app", false);
-    let once = |line| {
-        let dedup = Dedup::Seq { session: 1, n: 1 };
-        Write::new(Mutation::parse(line), Some(dedup)).by(&app)
-    };
-    for (line, equivalent) in [
-        ("FLUSHALL", "FLUSHDB"),
-        ("COPY a b DB 0; HDEL h f", "COPY a b; HDEL h f"),
-    ] {
-        assert_eq!(
-            once(line).lowered_to(FeatureLevel::V2),
-            Ok(Some(once(equivalent)))
-        );
-    }
     for rejected in [
         write(1, "SET k v"),
         write(1, "FLUSHDB"),
         write(0, "MOVE k 1"),
         write(0, "COPY a b DB 1"),
     ] {
-        assert!(matches!(
-            rejected.lowered_to(FeatureLevel::V2),
-            Err(Unsupported::Needs(_))
-        ));
-        assert_eq!(rejected.clone().into_base_command(), None);
         let mut store = Store::new();
         store.settings.level = FeatureLevel::V2;
         assert!(matches!(apply(&mut store, rejected), Reply::Error(_)));

@@ -145,7 +145,7 @@ fn expiries_change_the_hash_and_the_size_and_need_level_3() {
     let persisted = with(&format!("{expiring}; HPERSIST h FIELDS 1 a"));
     assert!(persisted.view().chunks().eq(plain.view().chunks()));
     let write = transaction(vec![statement("HPEXPIRE h 5 FIELDS 1 a")]);
-    assert!(write.lowered_to(FeatureLevel::V2).is_err());
+    assert!(write.feature_above(FeatureLevel::V2).is_some());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::collections::{apply, restored, run, statement, store_at, store_with, transaction};
 use super::sizes::{error, write};
 use crate::base::limits::KEY_MAX_BYTES;
-use crate::kv::{CHUNK_MAX_BYTES, FeatureLevel, Reply, Unsupported};
+use crate::kv::{CHUNK_MAX_BYTES, FeatureLevel, Reply};
 
 const DATA: &str = "SET a 1; RPUSH l 1; SADD s m; ZADD z 1 m; GEOADD g 1 1 m";
 
@@ -56,40 +56,11 @@ fn every_write_creates_the_longest_key_and_no_longer_one() {
 #[test]
 fn a_longer_key_is_like_any_absent_key() {
     for line in OTHERS.split("; ") {
-        let [short, long] = [1, KEY_MAX_BYTES + 1].map(|len| {
-            let (mut store, line) = (store_with(DATA), with_key(line, len));
-            let as_step = apply(&mut store.clone(), &transaction(vec![statement(&line)]));
-            (run(&mut store, &line), as_step, store.hash())
-        });
-        assert_eq!(short, long, "{line}");
-    }
-}
-
-#[test]
-fn long_names_need_level_4_and_fail_as_before_in_an_older_log() {
-    let mut store = store_at(FeatureLevel::V3, DATA);
-    for line in CREATING
-        .split("; ")
-        .chain(OTHERS.split("; "))
-        .filter(|line| !line.contains('*'))
-    {
-        let [short, long] = [4096, 4097].map(|len| transaction(vec![statement(&with_key(line, len))]));
-        assert!(short.lowered_to(FeatureLevel::V3).is_ok(), "{line}");
-        let needs = long.lowered_to(FeatureLevel::V3);
-        assert!(
-            matches!(needs, Err(Unsupported::Needs(needed)) if needed.level == FeatureLevel::V4),
-            "{line}"
-        );
+        let long = transaction(vec![statement(&with_key(line, 4097))]);
         let min = usize::from(line.starts_with("DELPREFIX"));
         assert_eq!(
             error(apply(&mut store, &long)),
             format!("a key is {min} to 4096 bytes long")
-        );
-    }
-    for line in ["SET @ v", "PUBLISH @ v", "EVAL return 1 @"] {
-        assert!(
-            write(&with_key(line, 5000)).lowered_to(FeatureLevel::V3).is_err(),
-            "{line}"
         );
     }
     assert_eq!(run(&mut store, &with_key("GET @", 5000)), Reply::Nil);

@@ -219,37 +219,6 @@ fn a_split_keeps_the_reserved_elements() {
 }
 
 #[test]
-fn only_commands_that_reach_a_reserved_element_overtake_its_waiter() {
-    let mut store = store_at(FeatureLevel::V5, &format!("{GROUP}; XADD s 1 f v; RPUSH q a"));
-    block(&mut store, &["BLPOP q 0", CONSUMER]);
-    let overtakes = |line: &&str| {
-        let write = Write::new(Mutation::parse(line), None);
-        store.waiters.reservations().on(write.targets()).next().is_some()
-    };
-    let group = |name| format!("XREADGROUP GROUP {name} c STREAMS s >");
-    let taking = [
-        "LPOP q",
-        "SET q v",
-        "FLUSHALL",
-        "PEXPIRE q 0",
-        "LTRIM q 1 0",
-        "LTRIM q 0 0",
-        "EXPIRE q 9 GT",
-        "XADD s MAXLEN 1 2 f v",
-        "SET a b; LLEN q",
-        &group("g"),
-    ];
-    assert_eq!(taking.into_iter().find(|line| !overtakes(line)), None);
-    let sparing = [
-        "RPUSH q b; LTRIM q -9 -1; EXPIRE q 9",
-        "DEL p",
-        "XADD s MAXLEN 2 2 f v; XACK s g 1",
-        &group("h"),
-    ];
-    assert_eq!(sparing.into_iter().find(overtakes), None);
-}
-
-#[test]
 fn changes_without_acceptances_keep_the_encoding_of_level_4() {
     for (accepted, length) in [(vec![], 3), (vec![OfferId::default()], 9)] {
         let (changes, mut bytes) = (

@@ -51,22 +51,16 @@ impl Runner {
         "done".into()
     }
 
-    /// Lowers the write to the store's level, as a leader does, and applies it. One that only exceeds the level's sizes
-    /// is applied too, because a released leader logs it.
-    fn write(&mut self, write: Write) -> String {
-        let level = self.store.level();
-        match if write.level() > level {
-            write.lowered_to(level)
-        } else {
-            Ok(None)
-        } {
-            Ok(lowered) => {
-                let index = self.store.applied() + 1;
-                show(&self.store.apply_write(index, self.at, &lowered.unwrap_or(write)))
-            }
-            Err(Unsupported::Needs(feature)) => format!("{} needs level {}", feature.name, feature.level),
-            Err(Unsupported::Denied(error)) => show(&Reply::Error(error)),
+    /// Applies the write as a leader at the store's level logged it. At level 1, that omitted the user.
+    fn write(&mut self, mut write: Write) -> String {
+        let (level, index) = (self.store.level(), self.store.applied() + 1);
+        if let Some(feature) = write.feature_above(level) {
+            return format!("{} needs level {}", feature.name, feature.level);
         }
+        if level == FeatureLevel::BASE {
+            write.user = User::ANONYMOUS;
+        }
+        show(&self.store.apply_write(index, self.at, &write))
     }
 
     fn control(&mut self, control: Control) -> String {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::collections::{apply, restored, run, statement, store_at, store_with, transaction};
 use crate::base::limits::{REPLY_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::kv::{
-    Command, FeatureLevel, History, LogEntry, Reply, Statement, Unsupported, Write, decode_reply,
+    Command, FeatureLevel, History, LogEntry, Reply, Statement, Write, decode_reply,
     encode_reply,
 };
 
@@ -50,30 +50,25 @@ fn a_string_may_have_64_mib_and_no_more() {
 }
 
 #[test]
-fn large_values_and_the_empty_key_need_level_3_and_fail_as_before_in_an_older_log() {
+fn large_values_and_the_empty_key_fail_as_before_in_an_older_log() {
     let large = "x".repeat((4 << 20) + 1);
     let (string, element) = (
         "string exceeds maximum allowed size (4194304 bytes)",
         "element exceeds maximum allowed size (4194304 bytes)",
     );
     let (mut old, mut new) = (store_at(FeatureLevel::V2, "SET a 1"), store_with("SET a 1"));
-    for (line, feature, old_error) in [
-        (format!("SET s {large}"), "a value over 4 MiB", string),
-        (format!("HSET h f {large}"), "a value over 4 MiB", element),
-        (format!("RPUSH l {large}"), "a value over 4 MiB", element),
-        ("SADD  m".into(), "the empty key", "a key is 1 to 4096 bytes long"),
+    for (line, old_error) in [
+        (format!("SET s {large}"), string),
+        (format!("HSET h f {large}"), element),
+        (format!("RPUSH l {large}"), element),
+        ("SADD  m".into(), "a key is 1 to 4096 bytes long"),
     ] {
-        for write in [write(&line), transaction(vec![statement(&line)])] {
-            let needs = write.lowered_to(FeatureLevel::V2);
-            assert!(matches!(needs, Err(Unsupported::Needs(needed)) if needed.name == feature));
-        }
         assert_eq!(error(apply(&mut old, &write(&line))), old_error);
         assert_eq!(error(apply(&mut new, &write(&line))), "no error");
     }
     assert_eq!((old.len(), new.len()), (1, 5));
     let mut new = restored(&new, 100_000);
     assert!(run(&mut new, "LPOP l") == Reply::Value(large.into()));
-    assert_eq!(write("EVAL return 1 ").lowered_to(FeatureLevel::V2), Ok(None));
 }
 
 #[test]

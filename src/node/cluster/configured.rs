@@ -16,7 +16,7 @@ pub fn configure_settings(cx: &mut Context) {
         .map(|databases| ConfigureCacheDatabases { databases }.into());
     let delivery = (cx.settings.delivery.as_ref())
         .filter(|wanted| !wanted.is_applied(&cx.store))
-        .map(|wanted| wanted.entry(cx.log_level()));
+        .map(|wanted| wanted.entry());
     for entry in cache.into_iter().chain(delivery) {
         cx.configured_entry = OpenLog::interrupting(cx)
             .propose(entry)

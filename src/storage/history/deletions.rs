@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::lock;
 use crate::base::units::timestamp;
 use crate::base::words::{counted, printable};
-use crate::kv::{BulkDeletion, FeatureLevel, LogEntry, Store};
+use crate::kv::{BulkDeletion, LogEntry, Store};
 use crate::storage::fs::{File, Fs, RealFs, durable_replace};
 
 const NAME: &str = "deletions.json";
@@ -42,11 +42,7 @@ pub(crate) struct Deletion {
 impl Deletion {
     /// Describes the entry that `store` has just applied.
     pub(crate) fn new(store: &Store, deletion: BulkDeletion, entry: Option<&Bytes>) -> Deletion {
-        let anonymous = if store.level() == FeatureLevel::BASE {
-            "(not recorded)"
-        } else {
-            "default"
-        };
+        let anonymous = if store.records_users() { "default" } else { "(not recorded)" };
         Deletion {
             revision: store.applied(),
             time_ms: store.unix_ms(store.time_ms()),

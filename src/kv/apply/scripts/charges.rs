@@ -53,7 +53,7 @@ impl Charges {
     }
 
     fn counts_copies(&self) -> bool {
-        self.execution.is_some() && rules::charges_script_copies(self.level)
+        self.execution.is_some()
     }
 
     /// Adds a command that names `keys` keys, and has left `events` changes and messages.

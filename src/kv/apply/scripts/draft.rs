@@ -181,12 +181,8 @@ impl<'a> Draft<'a> {
             return Ok(self.select(db).map_or_else(Reply::Error, |()| Reply::Ok));
         }
         let level = self.store.level();
-        write.substitute(level);
         if let Some(feature) = write.feature().filter(|feature| feature.level > level) {
             return Ok(level_too_low(feature.level));
-        }
-        if level < rules::LONG_NAMES_LEVEL && write.long_name().is_some() {
-            return Ok(level_too_low(rules::LONG_NAMES_LEVEL));
         }
         if let Some(error) = write.validation_error(self.store.size_limits()) {
             return Ok(error);

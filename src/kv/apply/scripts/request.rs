@@ -124,7 +124,7 @@ impl Store {
     pub(crate) fn runs_without_entry(&self, request: &Write) -> bool {
         let is_cached =
             |script: &ScriptRequest| script.source.is_none() || self.has_script(&script.id, false);
-        rules::has_scripts(self.level()) && request.mutation.first_script().is_some_and(is_cached)
+        request.mutation.first_script().is_some_and(is_cached)
     }
 }
 

@@ -99,12 +99,9 @@ impl Describe {
         }
     }
 
-    /// Converts the store's reply, or that of the `GET`, into the client's.
+    /// Converts the store's reply into the client's.
     pub(crate) fn finish(&self, reply: Reply) -> Reply {
         match reply {
-            Reply::Value(string) => self.of(ValueType::String, string.len(), rules::DESCRIBED_GET_LEVEL),
-            Reply::Integer(0) => Reply::Nil,
-            Reply::Integer(_) => self.of(ValueType::String, 0, rules::DESCRIBED_GET_LEVEL),
             Reply::List(mut description) => description.pop().unwrap_or(Reply::Nil),
             reply => reply,
         }
@@ -147,12 +144,4 @@ impl ReadOp for Describe {
         ))
     }
 
-    fn substitute(&self) -> Option<Read> {
-        Some(
-            Get {
-                key: self.key.clone(),
-            }
-            .into(),
-        )
-    }
 }

@@ -226,10 +226,6 @@ impl WriteOp for CopyAcross {
         copy_key(db, &self.from, &self.to, self.db, self.replace, budget)
     }
 
-    fn substitute(&self) -> Option<Mutation> {
-        let (from, to, replace) = (self.from.clone(), self.to.clone(), self.replace);
-        (self.db == DbIndex::ZERO).then(|| Copy { from, to, replace }.into())
-    }
 }
 
 impl WriteOp for Move {

@@ -51,10 +51,6 @@ impl ReadOp for Touch {
         Ok(count_present(db, &self.keys))
     }
 
-    fn substitute(&self) -> Option<Read> {
-        let keys = self.keys.clone();
-        Some(Exists { keys }.into())
-    }
 }
 
 impl ReadOp for Type {

@@ -656,7 +656,6 @@ pub fn with_limits(
             write.with_memory_limit(
                 eviction.limit(cx).bytes.saturating_add(evictable_bytes),
                 cost,
-                cx.log_level(),
             )
         });
     if (builds_result || !write.mutation().is_base())

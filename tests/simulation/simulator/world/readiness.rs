@@ -14,7 +14,7 @@ use raftline::raft::{Envelope, Index, Message, NodeId, Term};
 use super::{Event, MS, Mark, World};
 use crate::simulator::connection::Pending;
 use crate::simulator::disk::End;
-use crate::simulator::node::{Leases, Version, slowest_us};
+use crate::simulator::node::{Leases, slowest_us};
 
 const PROBES: [&str; 2] = ["GET probe", "SET probe v"];
 /// How often the members are polled per request timeout.
