@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::auth::Users;
 use super::key_patterns;
-use super::level8;
 use super::password::{PasswordHash, sha256_hex};
 use super::rule::Rule;
 use crate::base::escape::excerpt;
@@ -12,7 +11,7 @@ use crate::client::commands::administration::UserChange;
 use crate::client::commands::err;
 use crate::client::commands::login::DEFAULT_USER;
 use crate::kv::{
-    DbIndex, DeleteUsers, Error, FeatureLevel, KeyAccess, Mutation, SetUser, SetUserV4, StoredUser, UserRule,
+    DbIndex, DeleteUsers, Error, FeatureLevel, KeyAccess, Mutation, SetUser, StoredUser, UserRule,
 };
 
 const EMPTY_CATEGORIES: &str = "array bloom cms cuckoo json search tdigest timeseries topk";
@@ -36,11 +35,7 @@ impl Users {
                     ));
                 }
                 let name = Bytes::copy_from_slice(name);
-                let change = SetUser { name, rules };
-                Ok(match change.rules.iter().any(needs_level_4) {
-                    true => SetUserV4 { change }.into(),
-                    false => change.into(),
-                })
+                Ok(SetUser { name, rules }.into())
             }
             UserChange::Delete(names) => {
                 // A stored user that the configuration hides can be deleted.
@@ -204,17 +199,6 @@ fn parse_key(text: &[u8]) -> Result<UserRule, &'static str> {
         access,
         &parse_pattern(pattern)?,
     )))
-}
-
-/// Whether a node of release 0.1.2 would not enforce it.
-fn needs_level_4(rule: &UserRule) -> bool {
-    match rule {
-        UserRule::Key(stored) => key_patterns::decode(stored).0 != KeyAccess::BOTH,
-        UserRule::Command(text) => as_word(text)
-            .and_then(Rule::parse)
-            .is_some_and(level8::needs_level_4),
-        _ => false,
-    }
 }
 
 fn parse_pattern(pattern: &[u8]) -> Result<Bytes, &'static str> {

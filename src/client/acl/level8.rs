@@ -7,7 +7,7 @@
 //! No request is checked with this. `migration` translates such rules first.
 
 use super::rule::{Rule, RuleTarget, function_list, is_discovery, name_of};
-use crate::client::commands::{self, Entry, categories, flag};
+use crate::client::commands::{Entry, categories, flag};
 
 /// Commands of Redis, each with another one whose denial also denied it.
 const DENIED_WITH: [(&str, &str); 7] = [
@@ -42,16 +42,6 @@ pub(super) fn respelled(rule: Rule) -> Rule {
             ..rule
         },
         _ => rule,
-    }
-}
-
-/// Whether release 0.1.2 rejects it. Such a node would skip it in a stored user, and so might grant more.
-pub(super) fn needs_level_4(rule: Rule) -> bool {
-    match rule.target {
-        RuleTarget::All => false,
-        RuleTarget::Category(name) => !rule.allows && name == "connection",
-        RuleTarget::Command(id) => !rule.allows && commands::at(id).map(Entry::command).is_some_and(is_open),
-        RuleTarget::Subcommand(..) | RuleTarget::Absent(_) => true,
     }
 }
 

@@ -216,7 +216,7 @@ impl Permissions {
 
     /// Checks the database in which a request runs. [`Permissions::check`] has checked those that it names.
     pub(crate) fn check_in(&self, db: DbIndex, action: &Action) -> Result<(), Error> {
-        // A script need not declare its keys, and a leader of an earlier release does not check their database.
+        // A script need not declare its keys.
         let evaluates = |mutation: &Mutation| {
             mutation
                 .first_script()

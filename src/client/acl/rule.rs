@@ -179,36 +179,31 @@ pub(super) fn name_of(id: CommandId) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::acl::level8;
 
     #[test]
     fn valid_rules_are_parsed_and_invalid_ones_rejected() {
         for text in categories::names().map(|name| format!("+@{name}")) {
             assert_eq!(Rule::parse(&text).unwrap().to_string(), text);
         }
-        for (text, shown, needs_level_4) in [
-            ("+read", "+@read", false),
-            ("+@read", "+@read", false),
-            ("-ALL", "-@all", false),
-            ("+PubSub", "+pubsub", false),
-            ("+Get", "+get", false),
-            ("+ping", "+ping", false),
-            ("-flushall", "-flushall", false),
-            ("-@transaction", "-@transaction", false),
-            ("-ping", "-ping", true),
-            ("-quit", "-quit", true),
-            ("-once", "-once", true),
-            ("-acl", "-acl", true),
-            ("-connection", "-@connection", true),
-            ("+CONFIG|Get", "+config|get", true),
-            ("-ReplicaOf", "-replicaof", true),
-            ("-config|REWRITE", "-config|rewrite", true),
+        for (text, shown) in [
+            ("+read", "+@read"),
+            ("+@read", "+@read"),
+            ("-ALL", "-@all"),
+            ("+PubSub", "+pubsub"),
+            ("+Get", "+get"),
+            ("+ping", "+ping"),
+            ("-flushall", "-flushall"),
+            ("-@transaction", "-@transaction"),
+            ("-ping", "-ping"),
+            ("-quit", "-quit"),
+            ("-once", "-once"),
+            ("-acl", "-acl"),
+            ("-connection", "-@connection"),
+            ("+CONFIG|Get", "+config|get"),
+            ("-ReplicaOf", "-replicaof"),
+            ("-config|REWRITE", "-config|rewrite"),
         ] {
-            let rule = Rule::parse(text).unwrap();
-            assert_eq!(
-                (&*rule.to_string(), level8::needs_level_4(rule)),
-                (shown, needs_level_4)
-            );
+            assert_eq!(Rule::parse(text).unwrap().to_string(), shown);
         }
         for text in [
             "",

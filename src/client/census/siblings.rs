@@ -23,8 +23,7 @@ use crate::client::commands::Page;
 use crate::client::service::Service;
 use crate::client::service::persona::Trait;
 use crate::client::service::registry::{AddressCheck, Client, Details};
-use crate::kv::FeatureLevel;
-use crate::node::{Node, Role, Status, Versions};
+use crate::node::{Node, Role, Status};
 use crate::raft::NodeId;
 
 /// Below GLIDE's request timeout of 250 ms, because an application can send the same request as the probe.
@@ -58,7 +57,6 @@ pub(crate) async fn check_addresses(page: &Page, status: &Status, service: &Serv
         _ if !is_new => probed == Trait::NoCluster,
         // A node that is cut off reaches no sibling, and GLIDE would reject it as a second master.
         AddressCheck::Due if probed == Trait::Master && status.leader.is_none() => true,
-        AddressCheck::Due if may_have_hidden_sibling(&service.node.versions(), probed) => true,
         AddressCheck::Due => find_sibling(status, &service.node, client).await,
         AddressCheck::Running { .. } | AddressCheck::Chosen | AddressCheck::Done => return,
     };
@@ -70,17 +68,6 @@ pub(crate) async fn check_addresses(page: &Page, status: &Status, service: &Serv
     if has_several {
         details.persona = Some(for_several);
     }
-}
-
-/// Whether a member serves no census, although this library works with several addresses on its release.
-fn may_have_hidden_sibling(versions: &Versions, probed: Trait) -> bool {
-    let first = match probed {
-        Trait::NoCluster => FeatureLevel::V2,
-        _ => FeatureLevel::BASE,
-    };
-    versions.members.iter().any(|(id, release)| {
-        !versions.silent.contains(id) && (first.0..FeatureLevel::V3.0).contains(&release.max_level)
-    })
 }
 
 /// Takes [`DELAY`], unless there is no other member.
@@ -154,28 +141,4 @@ fn is_new(details: &Details) -> bool {
 /// A listener on `[::]` reports an IPv4 address with a prefix.
 fn host_of(client: &Client) -> &str {
     split_address(&client.address).0.trim_start_matches("::ffff:")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::transport::Release;
-
-    #[test]
-    fn a_member_without_a_census_may_hide_a_sibling_if_its_release_supports_the_library() {
-        for (level, glide, rueidis) in [(1, true, false), (2, true, true), (3, false, false)] {
-            let members = [
-                (NodeId(1), Release::current()),
-                (NodeId(2), Release::new("", level)),
-            ];
-            let mut versions = Versions {
-                members: members.into(),
-                ..Versions::default()
-            };
-            assert_eq!(may_have_hidden_sibling(&versions, Trait::Master), glide);
-            assert_eq!(may_have_hidden_sibling(&versions, Trait::NoCluster), rueidis);
-            versions.silent.insert(NodeId(2));
-            assert!(!may_have_hidden_sibling(&versions, Trait::Master));
-        }
-    }
 }

@@ -12,7 +12,6 @@ use crate::client::commands::discovery::Discovery;
 use crate::client::discovery::Topology;
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Client;
-use crate::kv::FeatureLevel;
 use crate::node::{Node, Operation, Outcome, RedisMode, Replication, Status, Task};
 use crate::raft::Index;
 
@@ -34,7 +33,7 @@ pub(crate) async fn settle(
             count,
             timeout_ms,
             is_synced,
-        } if node.versions().level >= reporting_level(*is_synced) => {
+        } => {
             let limit = match timeout_ms {
                 0 => limit,
                 ms => limit.min(Duration::from_millis(*ms)),
@@ -63,15 +62,6 @@ pub(crate) async fn settle(
         _ => {}
     }
     render(page, &status, service, client)
-}
-
-/// The level from which every leader reports what `WAIT` needs. `WAITAOF` also needs it to account for its own disk.
-fn reporting_level(is_synced: bool) -> FeatureLevel {
-    if is_synced {
-        FeatureLevel::V3
-    } else {
-        FeatureLevel::V2
-    }
 }
 
 /// `None` if the node is overloaded or has stopped.

@@ -24,7 +24,7 @@ struct Setting {
     name: &'static str,
     /// `None` stands for the node's own value.
     get: fn(&ReplicatedSettings) -> Option<Bytes>,
-    /// What the node knows without its state. Below feature level 5, those for eviction have this value.
+    /// What the node knows without its state.
     own: Option<fn(&Service) -> Option<Bytes>>,
     /// Adds a value to the changes. An error is the cause in Redis's wording.
     set: fn(&mut SetDelivery, &str) -> Result<(), String>,
@@ -38,8 +38,6 @@ enum Kind {
     Step(Option<fn() -> Read>),
     /// Both run after the transaction.
     Later,
-    /// Likewise. Below feature level 5, it can be set only to the value that it has.
-    Eviction,
 }
 
 /// Libraries ask for it while they connect. It can only grow, so the applied value is safe to use.
@@ -102,7 +100,7 @@ const SETTINGS: &[Setting] = &[
                 "argument must be a memory value",
             )
         },
-        kind: Kind::Eviction,
+        kind: Kind::Later,
     },
     Setting {
         name: POLICY,
@@ -112,7 +110,7 @@ const SETTINGS: &[Setting] = &[
             let names = Policy::ALL.map(|(_, name)| name).join(", ");
             put(&mut changes.policy, Policy::parse(text), &one_of(&names))
         },
-        kind: Kind::Eviction,
+        kind: Kind::Later,
     },
     Setting {
         name: "notify-keyspace-events",
@@ -269,24 +267,13 @@ pub(crate) fn get_step(patterns: &[Vec<u8>]) -> Option<Statement> {
     let [name] = patterns else { return None };
     match find(str::from_utf8(name).ok()?)?.kind {
         Kind::Step(read) => Some(Statement::Read(read?())),
-        Kind::Later | Kind::Eviction => None,
+        Kind::Later => None,
     }
 }
 
 /// Whether CONFIG SET with these pairs needs the node.
-pub(crate) fn is_changed(service: &Service, pairs: &[(String, String)]) -> bool {
-    pairs.iter().any(|pair| needs_node(service, pair))
-}
-
-fn needs_node(service: &Service, pair: &(String, String)) -> bool {
-    find(&pair.0).is_some()
-        && !(service.node.published().lacks_level_5() && is_in_effect_below_level_5(service, pair))
-}
-
-fn is_in_effect_below_level_5(service: &Service, (name, text): &(String, String)) -> bool {
-    let own = find(name).and_then(|setting| setting.own.filter(|_| matches!(setting.kind, Kind::Eviction)));
-    own.and_then(|own| own(service))
-        .is_some_and(|own| own.eq_ignore_ascii_case(text.as_bytes()))
+pub(crate) fn is_changed(pairs: &[(String, String)]) -> bool {
+    pairs.iter().any(|(name, _)| find(name).is_some())
 }
 
 /// Whether CONFIG SET with these pairs is part of a transaction's entry. Any other runs after the transaction.
@@ -297,10 +284,9 @@ pub(crate) fn is_step(pairs: &[(String, String)]) -> bool {
 
 /// Also validates the local settings, which [`finish_set`] changes.
 pub(crate) fn set_task(service: &Service, pairs: &[(String, String)], db: DbIndex) -> Result<Task, Error> {
-    let replicated = Vec::from_iter(pairs.iter().filter(|pair| needs_node(service, pair)).cloned());
-    let write = parse(&replicated, has_own_limit(service))?;
+    let write = parse(pairs, has_own_limit(service))?;
     config::check(service, &local(pairs))?;
-    let has_policy = replicated.iter().any(|(name, _)| name == POLICY);
+    let has_policy = pairs.iter().any(|(name, _)| name == POLICY);
     Ok(Write::new(write, None)
         .in_database(if has_policy { db } else { DbIndex::ZERO })
         .into())
@@ -316,12 +302,7 @@ pub(super) fn finish_set(
     pairs: &[(String, String)],
     reply: Reply,
 ) -> Result<Reply, Error> {
-    // A node that did not know the level has also sent the values that a lower level has anyway.
-    let is_in_effect =
-        |pair: &(String, String)| find(&pair.0).is_none() || is_in_effect_below_level_5(service, pair);
-    if let Reply::Error(error) = reply
-        && !(error.text.contains(Error::NEEDS_LEVEL) && pairs.iter().all(is_in_effect))
-    {
+    if let Reply::Error(error) = reply {
         return Err(error);
     }
     config::set(service, &local(pairs))
@@ -343,7 +324,7 @@ pub(crate) fn has_own_limit(service: &Service) -> bool {
     service.options.max_memory_bytes > 0
 }
 
-/// One write that changes all of these replicated settings, or none. It has the lowest feature level that can.
+/// One write that changes all of these replicated settings, or none.
 fn parse(pairs: &[(String, String)], has_own_limit: bool) -> Result<Mutation, Error> {
     let mut changes = SetDelivery {
         has_own_limit,

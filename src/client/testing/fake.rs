@@ -115,8 +115,13 @@ async fn drive(
                 Task::Write(write) | Task::Script(write, _) => apply(&mut store, &feeds, &write),
                 Task::Read(read, db, user, _) => serve_read(&store, db, &read, &user),
                 Task::Census(request, _) => census(peer.get(), &request),
-                Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime => Outcome::Reply(Reply::Ok),
-                Task::Replication(_) | Task::Applied(_) | Task::Split(_) => Outcome::Reply(Reply::Ok),
+                Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime | Task::Split(_) => {
+                    Outcome::Reply(Reply::Ok)
+                }
+                // There are no followers.
+                Task::Replication(_) | Task::Applied(_) => {
+                    Outcome::Reply(Reply::List(vec![Reply::Integer(0); 3]))
+                }
                 Task::Block { db, command, .. } => match command.attempt(None) {
                     Statement::Write(pop) => {
                         apply(&mut store, &feeds, &Write::new(pop, None).in_database(db))

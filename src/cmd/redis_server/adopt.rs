@@ -10,7 +10,7 @@ use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::base::words::counted;
 use crate::cmd::warn;
 use crate::config::Settings;
-use crate::kv::{Error, FeatureLevel, Store};
+use crate::kv::{Error, Store};
 use crate::server::redis_files::Properties;
 
 pub(super) fn adopt(
@@ -20,8 +20,8 @@ pub(super) fn adopt(
     settings: &Settings,
 ) -> Result<(), Error> {
     let keys = settings.extensions.delivery.as_ref();
-    // At level 7, the leader's entry for these keys would erase the exceptions.
-    if let Some(keys) = keys.filter(|_| store.level() >= FeatureLevel::V7) {
+    // The leader's entry for these keys would otherwise erase the exceptions.
+    if let Some(keys) = keys {
         keys.apply(store)?;
     }
     let takes_cache =

@@ -34,10 +34,6 @@ pub(super) struct Loaded {
 pub(super) fn read(source: &Source, flags: &Flags, settings: &Settings) -> Result<Loaded> {
     let pin = settings.extensions.max_feature_level.map(FeatureLevel);
     let level = pin.map_or(FeatureLevel::LATEST, |pin| pin.min(FeatureLevel::LATEST));
-    ensure!(
-        level >= FeatureLevel::V5,
-        "loading {source} needs a cluster.max_feature_level of at least 5"
-    );
     let now_ms = unix_time().as_millis() as u64;
     let mut replay = Replay::new(Loader::new(level, index_at(now_ms).max(1), now_ms));
     let limit = Limit::resolve(settings.extensions.max_resident_memory, available_memory_bytes());

@@ -87,10 +87,11 @@ impl<'a> Plan<'a> {
     pub(super) async fn check(&mut self, is_separate: bool) -> Result<Vec<Vec<SplitInfo>>> {
         let (old, slots) = (&self.info, self.slots);
         require!(
-            old.level >= FeatureLevel::V5.0,
-            "the old shard is at feature level {}, and a split needs level 5: upgrade all its nodes, and remove \
+            old.level >= FeatureLevel::FLOOR.0,
+            "the old shard is at feature level {}, and a split needs level {}: upgrade all its nodes, and remove \
              cluster.max_feature_level",
-            old.level
+            old.level,
+            FeatureLevel::FLOOR
         );
         check_unowned(old, slots)?;
         let joins_others = slots != SlotRange::ALL && !is_separate;

@@ -20,7 +20,7 @@ use crate::base::limits::VALUE_MAX_BYTES;
 use crate::base::platform::memory_usage;
 use crate::base::text::without_mark;
 use crate::cmd::file_kind::FileKind;
-use crate::kv::{SizeLimits, ValueType};
+use crate::kv::ValueType;
 
 /// Enough for the largest field and value that one write can hold, even if JSON escapes every byte.
 const LINE_MAX_BYTES: u64 = 8 * VALUE_MAX_BYTES as u64;
@@ -251,7 +251,7 @@ impl Checker {
     }
 
     fn check(&mut self, record: &Record, position: u64, tally: &mut Tally) -> Result<()> {
-        let fits = record.check_limits(SizeLimits::LATEST);
+        let fits = record.check_limits();
         tally.require(&record.key, "key or value outside the size limits", fits)?;
         let identity = (
             record.key.clone(),

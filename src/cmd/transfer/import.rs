@@ -26,7 +26,6 @@ use super::server::{Cluster, Server, Unavailable, significant_skew_ms};
 use super::settings::{Settings, warn_of_mode};
 use super::tally::{Tally, keys};
 use crate::cmd::{DatabaseArgument, Failure, NodeArguments, positive_duration, progress, tell, warn};
-use crate::kv::SizeLimits;
 use crate::storage::SnapshotReader;
 use crate::storage::fs::FrozenFs;
 
@@ -394,7 +393,7 @@ fn validate(path: &Path, arguments: &Arguments) -> anyhow::Result<(Source, Route
         if record.key.starts_with(arguments.prefix()) {
             records += 1;
             matching.insert(record.database);
-            for chunk in record.into_requests(0, SizeLimits::LATEST) {
+            for chunk in record.into_requests(0) {
                 largest = chunk.request_bytes().max(largest);
             }
         }

@@ -23,7 +23,7 @@ use super::staging::{PADDING, Staging, has_expired};
 use super::tally::Tally;
 use crate::base::slot::key_slot;
 use crate::cmd::remote::{Reply, Request, request};
-use crate::kv::{FeatureLevel, SizeLimits, ValueType};
+use crate::kv::{SizeLimits, ValueType};
 
 /// Small enough not to delay other clients' writes noticeably.
 const BATCH_BYTES: usize = 128 << 10;
@@ -70,7 +70,6 @@ enum Current {
 
 pub(super) struct Loader {
     cluster: Cluster,
-    level: FeatureLevel,
     policy: Policy,
     /// The database of the batch; `None` until one is selected.
     database: Option<u32>,
@@ -119,7 +118,6 @@ impl Loader {
     pub(super) fn in_session(mut cluster: Cluster, session: Session, policy: Policy) -> Result<Loader> {
         let padding = cluster.slots().map_or("", |_| PADDING);
         Ok(Loader {
-            level: cluster.read_level().unwrap_or(FeatureLevel::LATEST),
             clock_offset_ms: cluster.clock_offset_ms()?.unwrap_or(0),
             cluster,
             policy,
@@ -173,10 +171,7 @@ impl Loader {
             record.leased = false;
         }
         record.expires_at_ms = record.expires_at_ms.map(|time| time.min(EXPIRY_MAX_MS));
-        record.into_requests(
-            self.cluster.max_request().unwrap_or(0),
-            SizeLimits::at(self.level),
-        )
+        record.into_requests(self.cluster.max_request().unwrap_or(0))
     }
 
     /// Fails if [`Loader::load`] would need too large a request. Writes nothing, and must precede the first `load`.
@@ -294,12 +289,8 @@ impl Loader {
     fn reason_to_skip(&self, chunk: &Record) -> Option<&'static str> {
         if chunk.expires_at_ms.is_some_and(|time| time <= self.now_ms()) && !chunk.leased {
             Some(EXPIRED)
-        } else if chunk.check_limits(SizeLimits::at(self.level)).is_err() {
+        } else if chunk.check_limits().is_err() {
             Some("key or value outside the size limits")
-        } else if self.level < FeatureLevel::V3
-            && !(chunk.parts.is_empty() && chunk.field_expiries.is_empty())
-        {
-            Some("streams and field TTLs need an upgrade of the cluster")
         } else if chunk.leased {
             Some("attached to a lease; see --leased-ttl")
         } else if self.current == Current::Empty && chunk.is_empty() && !chunk.more {
@@ -333,7 +324,7 @@ impl Loader {
 
     /// It differs for different keys.
     fn staging_key(&self, key: &Bytes) -> Bytes {
-        let key_max = SizeLimits::at(self.level).key_max_bytes;
+        let key_max = SizeLimits::LATEST.key_max_bytes;
         if key.len() + self.suffix.len() <= key_max {
             return [key.as_ref(), self.suffix.as_bytes()].concat().into();
         }

@@ -70,7 +70,8 @@ impl Record {
         (self.items.len() / self.width() + entries.count()) as u64
     }
 
-    pub(super) fn check_limits(&self, limits: &SizeLimits) -> Result<()> {
+    pub(super) fn check_limits(&self) -> Result<()> {
+        let limits = SizeLimits::LATEST;
         let (key_min, key_max) = (limits.key_min_bytes, limits.key_max_bytes);
         let (length, value_max) = (self.key.len(), limits.value_bytes);
         ensure!(
@@ -141,11 +142,11 @@ impl Record {
 
     /// Like `into_chunks`, but also splits a long string unless it fits into `max_request` with a batch before it. A
     /// string that is over the limit stays whole, to be rejected.
-    pub(super) fn into_requests(self, max_request: usize, limits: &SizeLimits) -> Vec<Record> {
+    pub(super) fn into_requests(self, max_request: usize) -> Vec<Record> {
         let fits = self.request_bytes() + 4 * CHUNK_BYTES <= max_request;
         match (self.kind, self.items.as_slice()) {
             (ValueType::String, [value])
-                if !fits && (CHUNK_BYTES..=limits.value_bytes).contains(&value.len()) =>
+                if !fits && (CHUNK_BYTES..=SizeLimits::LATEST.value_bytes).contains(&value.len()) =>
             {
                 let items = value
                     .chunks(CHUNK_BYTES)

@@ -11,7 +11,6 @@ use super::record::{quoted, unix_ms};
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::cmd::remote::{BackupDenied, Caller, Download, Reply, Request, Shard, request};
 use crate::cmd::{Failure, NodeArguments, runtime, warn};
-use crate::kv::FeatureLevel;
 
 /// The time limit for one request, including retries.
 pub(super) const REQUEST_LIMIT: Duration = Duration::from_secs(30);
@@ -236,16 +235,6 @@ impl Cluster {
 
     pub(super) fn max_request(&self) -> Option<usize> {
         self.max_request
-    }
-
-    /// Fails if the user may not run `RAFT STATUS`.
-    pub(super) fn read_level(&mut self) -> Result<FeatureLevel> {
-        let status: serde_json::Value =
-            serde_json::from_slice(&self.read(request!["RAFT", "STATUS"])?.into_bytes()?)?;
-        let level = status
-            .get("feature_level")
-            .and_then(|level| u32::try_from(level.as_u64()?).ok());
-        Ok(level.map_or(FeatureLevel::BASE, FeatureLevel))
     }
 
     pub(super) fn accepts_request(&self, bytes: usize) -> bool {

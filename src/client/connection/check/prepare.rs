@@ -12,7 +12,7 @@ use crate::client::commands::tracking::TrackingAction;
 use crate::client::commands::{Action, ConnectionAction, Selection, err};
 use crate::client::connection::state::{Confirmation, Context, linearizable, select};
 use crate::client::service::Service;
-use crate::kv::{Code, Error, Expansion, FeatureLevel, Mutation, Reply};
+use crate::kv::{Code, Error, Expansion, Mutation, Reply};
 use crate::node::{Outcome, ReadMode, Task};
 
 /// Prepares the deferred request if it needs that, and returns whether it did.
@@ -121,8 +121,7 @@ async fn measure(service: &Service, write: &mut Mutation) -> Result<(), Error> {
 async fn check_absent_keys(cx: &mut Context<'_>) {
     let node = &cx.service.node;
     // The leader decodes a very large transaction only after it has left the queue.
-    let is_left_to_leader =
-        node.published().level() >= Some(FeatureLevel::V7) && cx.transaction.memory_bytes() <= LARGE_BYTES;
+    let is_left_to_leader = cx.transaction.memory_bytes() <= LARGE_BYTES;
     if !is_left_to_leader {
         // Whether EXEC commits must not depend on a lease's clock.
         match cx.perform(Task::barrier(ReadMode::Quorum)).await {

@@ -10,7 +10,7 @@ use crate::client::commands::renames::lookup_renamed;
 use crate::client::commands::{self, Action, CommandId, err, flag};
 use crate::client::protocol::codec::{Frame, Protocol};
 use crate::client::service::Service;
-use crate::kv::{Argv, Error, FeatureLevel};
+use crate::kv::{Argv, Error};
 pub(super) use receive::{
     accepts_input, capacity, drop_incomplete, drop_overflow, on_read, prepare_read, receives_too_much,
 };
@@ -98,8 +98,7 @@ fn parse(cx: &Context<'_>, command: Option<CommandId>, argv: &mut Argv) -> Resul
         // A blocked or queued command lives long, and a slice would keep the whole buffer alive.
         argv.text = Bytes::copy_from_slice(&argv.text);
     }
-    // The level keeps the members of a mixed cluster from treating one transaction differently.
-    match cx.transaction.is_open() && cx.service.node.published().level() >= Some(FeatureLevel::V8) {
+    match cx.transaction.is_open() {
         true => cx.session.access().parse_queued(command, argv),
         false => cx.session.access().parse(command, argv),
     }

@@ -34,7 +34,7 @@ pub(crate) fn is_exclusive(command: &Local, service: &Service) -> bool {
         Local::Page(page) => matches!(page, Page::Wait { .. } | Page::Discovery(_)),
         Local::Administer(Administration::ConfigGet(patterns)) => replicated::is_selected(service, patterns),
         Local::Administer(command) if starts_syncing(command, service) => true,
-        Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(service, pairs),
+        Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(pairs),
         Local::Administer(command) => lists_all_members(command, service),
     }
 }
@@ -65,7 +65,7 @@ pub(crate) fn task(
         {
             replicated::get_task(service, patterns, db, mode)
         }
-        Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_changed(service, pairs) => {
+        Local::Administer(Administration::ConfigSet(pairs)) if replicated::is_changed(pairs) => {
             replicated::set_task(service, pairs, db)?
         }
         Local::Administer(_) | Local::Topics(_) | Local::History(_) => return Ok(None),

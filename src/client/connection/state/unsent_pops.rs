@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::limits::SLOW_WRITE_MS;
 use crate::client::service::Service;
-use crate::kv::{Blocking, DbIndex, FeatureLevel, Pool, Reply, Statement, Write};
+use crate::kv::{Blocking, DbIndex, Pool, Reply, Statement, Write};
 use crate::node::{Answer, Node, Outcome, Task};
 
 /// The pause between two attempts to reach the node.
@@ -97,8 +97,9 @@ pub(crate) async fn flush_unsent_pops(service: &Service) {
             sleep(RETRY_INTERVAL).await;
         }
     };
-    let can_return = service.node.published().level() >= Some(FeatureLevel::V6);
-    if can_return && timeout(FLUSH_MAX, returned).await.is_err() {
+    // A node without a state has popped nothing, and may not read its queue yet.
+    let has_state = service.node.published().level().is_some();
+    if has_state && timeout(FLUSH_MAX, returned).await.is_err() {
         tracing::warn!("failed to return the last unsent pops; their elements may be lost");
     }
 }

@@ -1,6 +1,7 @@
 //! Which requests the node may serve without a confirmation of their own.
 
 use super::*;
+use crate::base::limits::LARGE_BYTES;
 use crate::kv::{Code, History, Read};
 use crate::node::Task;
 
@@ -95,17 +96,21 @@ async fn a_read_of_settings_confirms_only_with_a_barrier() {
     }
 }
 
-/// This node has not seen feature level 7.
+/// The leader does not check the absent keys of a very large transaction.
 #[tokio::test]
 async fn no_lease_decides_whether_an_absent_key_has_existed() {
     let (mut client, mut queue) = connect_to_queue();
     let _feeds = queue.shared.open_feeds(History::new(0));
-    client
-        .write_all(b"READ lease\nWATCH a\nMULTI\nEXEC\n")
-        .await
-        .unwrap();
-    serve(&mut queue, &Reply::List(vec![Reply::Integer(0)])).await;
-    let tasks = queue.recv_tasks().await.unwrap();
+    let input = format!(
+        "READ lease\nWATCH a\nMULTI\nSET b {}\nEXEC\n",
+        "x".repeat(LARGE_BYTES)
+    );
+    let node = async {
+        serve(&mut queue, &Reply::List(vec![Reply::Integer(0)])).await;
+        queue.recv_tasks().await.unwrap()
+    };
+    let (written, tasks) = tokio::join!(client.write_all(input.as_bytes()), node);
+    written.unwrap();
     assert!(matches!(
         tasks.requests[..],
         [(_, Task::Read(Read::Barrier, _, _, ReadMode::Quorum))]

@@ -1,10 +1,6 @@
 //! ACL lines as people write them for Redis.
 
 use super::*;
-use crate::client::acl::auth::{Access, Users};
-use crate::client::commands::administration::UserChange;
-use crate::client::commands::login::{Login, Password};
-use crate::kv::{FeatureLevel, Mutation, Write};
 
 /// The rules that redis_exporter asks for.
 const EXPORTER: &str = "~* -@all +@connection +memory -readonly +strlen +config|get +xinfo +pfcount -quit +zcard +type \
@@ -126,43 +122,4 @@ async fn a_key_pattern_can_allow_only_reads_or_only_writes() {
         list.contains("user u on %R~r* %W~w* ~b* -@all +config|get -sync"),
         "{list}"
     );
-}
-
-#[test]
-fn a_rule_that_older_nodes_would_not_enforce_needs_level_4() {
-    let users = Users::new(None);
-    for (rule, is_released) in [
-        ("%RW~k", true),
-        ("+select", true),
-        ("-config", true),
-        ("%R~k", false),
-        ("-select", false),
-        ("-@connection", false),
-        ("-config|set", false),
-    ] {
-        let change = UserChange::Set("u".into(), vec![Password::new(rule.as_bytes())]);
-        let write = Write::new(users.write_for(&change).unwrap(), None);
-        assert_eq!(write.lowered_to(FeatureLevel::V3).is_ok(), is_released, "{rule}");
-    }
-}
-
-#[test]
-fn an_older_leader_gets_no_script_of_a_user_without_select() {
-    for (rule, is_forwarded) in [("+select", true), ("-select", false)] {
-        let mut configured = users();
-        configured[0].commands.extend(Rule::parse(rule));
-        let mut access = Access::new(Users::new(Some(configured)).into());
-        let login = Login {
-            user: "app".into(),
-            is_named: true,
-            password: Password::new(b"secret"),
-            is_prepared: true,
-        };
-        access.log_in(&login).unwrap();
-        let mut script = Mutation::parse("EVAL x 0");
-        script.first_script_mut().unwrap().grants = access.grants();
-        let write = Write::new(script, None);
-        assert_eq!(write.lowered_to(FeatureLevel::V3).is_ok(), is_forwarded);
-        assert!(write.lowered_to(FeatureLevel::V4).is_ok());
-    }
 }

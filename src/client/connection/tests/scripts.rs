@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::client::commands::{Entry, specs};
-use crate::kv::{FeatureLevel, Mutation, Write};
+use crate::kv::{Mutation, Write};
 
 #[tokio::test]
 async fn no_command_is_unknown_to_scripts() {
@@ -65,14 +65,11 @@ async fn a_rejected_select_reaches_every_script_of_a_transaction() {
 }
 
 #[test]
-fn a_rejected_select_is_forwarded_unless_the_leader_is_too_old() {
-    let plain = Mutation::parse("EVAL x 0; EVAL y 0");
-    let mut marked = plain.clone();
+fn a_rejected_select_is_forwarded() {
+    let mut marked = Mutation::parse("EVAL x 0; EVAL y 0");
     marked.mark_select_rejected();
     let marked = Write::new(marked, None);
     let mut encoded = Vec::new();
     marked.encode(&mut encoded);
     assert_eq!(Write::decode(encoded.into()).as_ref(), Ok(&marked));
-    let lowered = marked.lowered_to(FeatureLevel::V2).ok().flatten();
-    assert_eq!(lowered, Some(Write::new(plain, None)));
 }

@@ -35,31 +35,20 @@ pub(super) fn begin(shards: Vec<Cluster>, shared: &Arc<Shared>) -> Result<Writer
     Ok(writers)
 }
 
-/// Returns the session that owns the cluster. Fails unless the cluster is empty and can reject other writers.
+/// Returns the session that owns the cluster. Fails unless the cluster is empty.
 fn begin_one(cluster: &mut Cluster) -> Result<Session> {
-    match cluster.try_call(&request!["IMPORT", "BEGIN"])? {
-        reply if is_unsupported(&reply) => Session::from_reply(reply).context(
-            "--follow needs a raftline cluster at feature level 4, which rejects other writers meanwhile; upgrade \
-             it, or stop the writers and omit --follow",
-        ),
-        reply => Session::from_reply(reply),
-    }
+    Session::from_reply(cluster.try_call(&request!["IMPORT", "BEGIN"])?)
 }
 
 /// Returns `None` if no import owns the cluster.
 fn take_over(cluster: &mut Cluster, subcommand: &'static str) -> Result<Option<Session>> {
     match cluster.try_call(&request!["IMPORT", subcommand])? {
-        reply if reply == Reply::Nil || is_unsupported(&reply) => Ok(None),
+        Reply::Nil => Ok(None),
         reply => Session::from_reply(reply).map(Some),
     }
 }
 
-fn is_unsupported(reply: &Reply) -> bool {
-    let starts = [&b"ERR unknown command"[..], b"ERR IMPORT needs feature level"];
-    matches!(reply, Reply::Error(text) if starts.iter().any(|start| text.starts_with(start)))
-}
-
-/// `raftline import --finish`: releases the expiries and the cluster. An import of release 0.1.2 holds only the former.
+/// `raftline import --finish`: releases the cluster, and the expiries, even where no import owns it.
 pub(in crate::cmd::transfer) fn finish(nodes: &NodeArguments) -> Result<(), Failure> {
     let (shards, shared) = (Cluster::connect(nodes, "import")?, Shared::new());
     let (mut owned, mut others) = (Writers::default(), Writers::default());

@@ -1,8 +1,8 @@
 //! Buffers a connection's MULTI and WATCH state until EXEC turns it into one log entry.
 //!
-//! Commands between MULTI and EXEC are parsed at once. If one is rejected, so is the later EXEC. From feature level 8,
-//! one with an [invalid argument](crate::client::commands::invalid) is queued instead, and fails alone. WATCH reads the
-//! keys' revisions, which EXEC sends along.
+//! Commands between MULTI and EXEC are parsed at once. If one is rejected, so is the later EXEC. One with an
+//! [invalid argument](crate::client::commands::invalid) is queued instead, and fails alone. WATCH reads the keys'
+//! revisions, which EXEC sends along.
 //!
 //! EXEC under ONCE or SEQ is the same write with a token or a sequence number. A retry queues the same commands again;
 //! its watched keys matter only if the first attempt did not arrive.
