@@ -78,13 +78,8 @@ async fn examine<'a>(
     let reply = link
         .call(&request!["RAFT", "BACKUP", "POSITION"], Some(REPLY_TIMEOUT))
         .await?;
-    match (reply.code(), &reply) {
-        (Some(b"CLUSTERDOWN"), Reply::Error(text)) => bail!(NoState(String::from_utf8_lossy(text).into())),
-        (Some(b"ERR"), _) => bail!(
-            "--stale needs raftline 0.1.3 or later there; or stop that node, and run raftline backup --stale \
-             --data-dir on its directory"
-        ),
-        _ => {}
+    if let (Some(b"CLUSTERDOWN"), Reply::Error(text)) = (reply.code(), &reply) {
+        bail!(NoState(String::from_utf8_lossy(text).into()));
     }
     let [term, last, commit] = reply.into_array()?.map(Reply::into_integer);
     // The logs of two clusters cannot be compared.

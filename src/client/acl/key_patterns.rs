@@ -1,7 +1,7 @@
 //! The key patterns of a stored user.
 //!
 //! The store treats them as text. `~p` is stored as `p`, `%R~p` as `R p`, and `%W~p` as `W p`. No pattern contains a
-//! space, so those of release 0.1.2 keep their meaning.
+//! space, so these forms are distinct.
 
 use std::collections::BTreeSet;
 

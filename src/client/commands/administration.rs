@@ -21,8 +21,6 @@ pub(crate) enum Administration {
     Users(Box<UserQuery>),
     /// RAFT SPLIT USERS: the lines of ACL LIST for the users of the configuration.
     ConfiguredUsers,
-    /// RAFT SPLIT CLIENTS.
-    ClientKinds,
     /// RAFT SPLIT PROGRAMS.
     SlotLoaders,
     /// RAFT ROTATE.
@@ -97,7 +95,6 @@ impl Administration {
             Administration::Users(query) => matches!(**query, UserQuery::Get(_) | UserQuery::DryRun(..)),
             Administration::ConfigSet(pairs) => pairs.iter().any(|(name, _)| name == "requirepass"),
             Administration::ConfiguredUsers
-            | Administration::ClientKinds
             | Administration::SlotLoaders
             | Administration::ChangeUsers(_)
             | Administration::Denials(_)

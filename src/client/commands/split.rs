@@ -5,7 +5,6 @@
 //! | `INFO` | Any node | See `SplitInfo` |
 //! | `USERS` | Any node | `ACL LIST` without the stored users, which the copy brings |
 //! | `PROGRAMS` | Any node | The IDs of the programs that have loaded the slots from it |
-//! | `CLIENTS` | Any node | For 0.1.5: a client has used Sentinel; one has loaded the slots; the node hides them |
 //! | `BARRIER` | Any node | A linearizable read that a fenced shard serves too |
 //! | `FENCE id slots address …` | The old shard | Fences the cluster with this ID, and records the parts |
 //! | `BEGIN n`, `CHUNK n data`, `VERIFY n`, `INSTALL n`, `DISCARD n` | A new node | See `SplitStep` |
@@ -41,7 +40,6 @@ fn parse(args: &Args<'_>) -> Result<Action, Error> {
     let step = match (args.text(2).to_ascii_uppercase().as_str(), args.len()) {
         ("INFO", 3) => SplitStep::Info,
         ("USERS", 3) => return administer(Administration::ConfiguredUsers),
-        ("CLIENTS", 3) => return administer(Administration::ClientKinds),
         ("PROGRAMS", 3) => return administer(Administration::SlotLoaders),
         ("BARRIER", 3) => {
             let read = Task::barrier(ReadMode::Quorum);

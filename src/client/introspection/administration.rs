@@ -42,7 +42,6 @@ pub(crate) fn execute(
             service.users.inspect(&query)?.into()
         }
         Administration::ConfiguredUsers => service.users.list_configured().into(),
-        Administration::ClientKinds => client_kinds(service).into(),
         Administration::SlotLoaders => slot_loaders(service).into(),
         Administration::SaveUsers => save_users(service)?.into(),
         Administration::Denials(count) => service.denials.newest(count, service.node.unix_time()).into(),
@@ -152,12 +151,6 @@ fn save_in_background(service: &Arc<Service>, rewrites_log: bool) -> Result<Resp
         service.saves.end(saved.is_ok());
     });
     Ok(Reply::Text(format!("{started} started").into()).into())
-}
-
-fn client_kinds(service: &Service) -> Reply {
-    let (has_asked_sentinel, has_loaded_slots) = service.clients.discoveries();
-    let flags = [has_asked_sentinel, has_loaded_slots, hides_slots(service)];
-    Reply::List(flags.map(|flag| Reply::Integer(flag.into())).into())
 }
 
 fn slot_loaders(service: &Service) -> Reply {

@@ -36,8 +36,6 @@ pub(crate) struct Registry {
 struct Clients {
     last_id: u64,
     by_id: BTreeMap<u64, Arc<Client>>,
-    has_asked_sentinel: bool,
-    has_loaded_slots: bool,
 }
 
 /// The state of a client that other connections can see.
@@ -202,22 +200,12 @@ impl Registry {
         clients.last_id = clients.last_id.max(id);
     }
 
-    /// Notes how an application finds the members. It may close that connection at once.
+    /// Notes an application that loads the slots. It may close that connection at once.
     pub(crate) fn on_discovery(&self, query: &Discovery, client: &Client) {
-        let loads_slots = matches!(query, Discovery::Slots | Discovery::Shards | Discovery::Nodes);
-        if loads_slots {
+        if matches!(query, Discovery::Slots | Discovery::Shards | Discovery::Nodes) {
             let program = (program_id(&client.line()), unix_time().as_secs());
             self.slot_loaders.extend([program].into_iter());
         }
-        let mut clients = lock(&self.clients);
-        clients.has_asked_sentinel |= query.is_sentinel();
-        clients.has_loaded_slots |= loads_slots;
-    }
-
-    /// Whether any application has used Sentinel since the start, and whether any has loaded the slots.
-    pub(crate) fn discoveries(&self) -> (bool, bool) {
-        let clients = lock(&self.clients);
-        (clients.has_asked_sentinel, clients.has_loaded_slots)
     }
 
     /// The ID of the newest client, which may have left.

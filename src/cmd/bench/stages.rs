@@ -75,15 +75,14 @@ fn read_all(servers: &[Server]) -> Vec<anyhow::Result<Counted>> {
 
 fn parse_stages(page: &str) -> anyhow::Result<Counted> {
     let mut counted = Counted::default();
-    for (stage, slot) in Stage::ALL.iter().zip(&mut counted) {
-        let name = format!("stage_{}:", stage.name());
+    let names = Stage::ALL
+        .iter()
+        .map(|stage| stage.name())
+        .chain([Stages::ADMISSION]);
+    for (name, slot) in names.zip(&mut counted) {
+        let name = format!("stage_{name}:");
         let line = page.lines().find_map(|line| line.strip_prefix(&name));
         let line = line.with_context(|| format!("missing field {name}"))?;
-        *slot = line.parse().map_err(anyhow::Error::msg)?;
-    }
-    // Release 0.1.3 lacks this stage.
-    let (name, [.., slot]) = (format!("stage_{}:", Stages::ADMISSION), &mut counted);
-    if let Some(line) = page.lines().find_map(|line| line.strip_prefix(&name)) {
         *slot = line.parse().map_err(anyhow::Error::msg)?;
     }
     Ok(counted)
@@ -200,12 +199,16 @@ mod tests {
     use super::*;
 
     fn page(stages: &[(&str, &str)]) -> String {
-        let counted = |stage: &Stage| {
-            let given = stages.iter().find(|(name, _)| *name == stage.name());
+        let counted = |stage: &str| {
+            let given = stages.iter().find(|(name, _)| *name == stage);
             let distribution = given.map_or("count=0,sum=0", |(_, distribution)| distribution);
-            format!("stage_{}:{distribution}\r\n", stage.name())
+            format!("stage_{stage}:{distribution}\r\n")
         };
-        let lines: String = Stage::ALL.iter().map(counted).collect();
+        let names = Stage::ALL
+            .iter()
+            .map(|stage| stage.name())
+            .chain([Stages::ADMISSION]);
+        let lines: String = names.map(counted).collect();
         format!("# Stages\r\n{lines}")
     }
 

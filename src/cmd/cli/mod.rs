@@ -288,11 +288,7 @@ async fn execute(caller: &mut Caller, args: &[Bytes], style: Style, reach: Reach
             Ended::Unreachable(error, None) => return Err(error.into()),
         }
     } else if style == Style::Terminal && is_plain_help(args) && !caller.in_transaction() {
-        // Releases up to 0.1.2 have no groups.
-        match caller.call(&["HELP".into(), "GROUPS".into()]).await? {
-            Reply::Error(_) => caller.call(args).await?,
-            groups => groups,
-        }
+        caller.call(&["HELP".into(), "GROUPS".into()]).await?
     } else {
         let reply;
         (reply, is_complete) = all_shards::call(caller, args, reach).await?;

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use crate::kv::DATABASES_MAX;
 
-/// A choice that was not made is written nowhere, because earlier releases reject keys that they do not know.
+/// A choice that was not made is written nowhere, so that the default applies.
 #[derive(Clone, Debug, Default, Args, Deserialize)]
 #[group(conflicts_with_all = ["add", "split", "replace", "renew", "forget"])]
 #[serde(deny_unknown_fields)]

@@ -33,13 +33,10 @@ struct Program {
     needs_consent: bool,
 }
 
-#[derive(Default)]
 struct Usage {
     clients: String,
     /// The programs that have loaded the slots.
     loaders: Vec<u64>,
-    /// Whether any has, on a member of release 0.1.5, which does not record which.
-    has_unknown_loader: bool,
 }
 
 /// Prints what will stop working. Returns whether that may include a connected client.
@@ -90,7 +87,6 @@ pub(super) async fn report(plan: &mut Plan<'_>) -> bool {
 fn programs(usages: &[Usage], serves_any_client: bool) -> BTreeMap<String, Program> {
     let loaders = BTreeSet::from_iter(usages.iter().flat_map(|usage| &usage.loaders));
     let lines = || usages.iter().flat_map(|usage| usage.clients.lines());
-    let has_unknown_loader = usages.iter().any(|usage| usage.has_unknown_loader);
     let is_loader = |line: &str| loaders.contains(&program_id(line));
     let pools = BTreeSet::from_iter(lines().filter(|line| is_loader(line)).filter_map(unnamed_pool));
     let mut programs = BTreeMap::<_, Program>::new();
@@ -113,7 +109,7 @@ fn programs(usages: &[Usage], serves_any_client: bool) -> BTreeMap<String, Progr
             .insert([field("addr"), field("laddr")].join(" "));
         let has_slots = match unnamed_pool(line) {
             Some(pool) => pools.contains(&pool),
-            None => is_loader(line) || has_unknown_loader,
+            None => is_loader(line),
         };
         program.needs_consent |= command == "sentinel" || serves_any_client && !has_slots;
     }
@@ -128,20 +124,10 @@ fn unnamed_pool(line: &str) -> Option<(&str, &str)> {
 
 async fn usage(node: &mut Node<'_>) -> Result<Usage> {
     let clients = node.call(&request!["CLIENT", "LIST"]).await?.into_bytes()?;
-    let loaders = loaders(node).await.ok();
     Ok(Usage {
         clients: String::from_utf8_lossy(&clients).into(),
-        has_unknown_loader: loaders.is_none() && has_served_slots(node).await.unwrap_or(false),
-        loaders: loaders.unwrap_or_default(),
+        loaders: loaders(node).await?,
     })
-}
-
-async fn has_served_slots(node: &mut Node<'_>) -> Result<bool> {
-    let flags = node
-        .call(&request!["RAFT", "SPLIT", "CLIENTS"])
-        .await?
-        .into_array()?;
-    Ok(matches!(flags, [_, Reply::Integer(1), Reply::Integer(0)]))
 }
 
 async fn loaders(node: &mut Node<'_>) -> Result<Vec<u64>> {
@@ -203,21 +189,7 @@ mod tests {
         let [open, closed] = [line(1, "a", ""), line(2, "b", "")];
         let loaders = vec![program_id(&open), program_id(&closed)];
         let clients = [open, line(3, "a", ""), line(4, "b", ""), line(5, "a", "redis-py")].join("\n");
-        let usage = Usage {
-            clients,
-            loaders,
-            has_unknown_loader: false,
-        };
+        let usage = Usage { clients, loaders };
         assert_eq!(stopping(usage), ["a client on b as app", "redis-py on a as app"]);
-    }
-
-    #[test]
-    fn a_member_that_records_no_programs_vouches_only_for_named_libraries() {
-        let usage = Usage {
-            clients: [line(1, "a", ""), line(2, "a", "redis-py")].join("\n"),
-            loaders: Vec::new(),
-            has_unknown_loader: true,
-        };
-        assert_eq!(stopping(usage), ["a client on a as app"]);
     }
 }

@@ -82,19 +82,7 @@ impl<'a> Node<'a> {
     }
 
     pub(super) async fn info(&mut self) -> Result<SplitInfo> {
-        let json = self
-            .call(&request!["RAFT", "SPLIT", "INFO"])
-            .await
-            .map_err(
-                |error| match format!("{error:#}").contains("unknown subcommand") {
-                    true => Rejected(format!(
-                        "{} runs a release without raftline split: upgrade it",
-                        self.address
-                    ))
-                    .into(),
-                    false => error,
-                },
-            )?;
+        let json = self.call(&request!["RAFT", "SPLIT", "INFO"]).await?;
         serde_json::from_slice(&json.into_bytes()?).context("unexpected reply to RAFT SPLIT INFO")
     }
 

@@ -140,7 +140,7 @@ struct Report {
     problems: Vec<String>,
     /// They do not affect the exit code.
     warnings: Vec<String>,
-    /// As the leader sees it. `None` without one, and if it runs an older release.
+    /// As the leader sees it. `None` without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     protection: Option<Protection>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

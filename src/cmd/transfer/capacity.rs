@@ -20,8 +20,7 @@ const PROCESS_BYTES: u64 = 40_000_000;
 const DISK_FIXED_BYTES: u64 = 3 << 30;
 /// What `limits.max_memory` counts for an element besides its bytes.
 const ELEMENT_BYTES: usize = 8;
-/// The field of `INFO` for the limit on the data. Before release 0.1.6 it is absent, and `maxmemory` counts resident
-/// memory.
+/// The field of `INFO` for the limit on the data.
 const SETTING_FIELD: &str = "maxmemory_setting";
 
 /// A lower bound on what `limits.max_memory` counts for the content of a record.
@@ -190,13 +189,14 @@ impl Need {
     /// Fails if the keys cannot fit, and warns if they may not.
     pub(super) fn check(self, cluster: &mut Cluster) -> Result<()> {
         let (info, shard) = (cluster.read(request!["INFO", "memory"])?, cluster.location());
-        let (field, counted) = match info_number(&info, SETTING_FIELD) {
-            Some(_) => (SETTING_FIELD, self.counted),
-            None => ("maxmemory", self.resident),
-        };
         let stored = match info_field(&info, "maxmemory_counts") {
-            Some("memory") => ("maxmemory", field, "used_memory", counted),
-            _ => ("limits.max_memory", field, "used_memory_dataset", self.data),
+            Some("memory") => ("maxmemory", SETTING_FIELD, "used_memory", self.counted),
+            _ => (
+                "limits.max_memory",
+                SETTING_FIELD,
+                "used_memory_dataset",
+                self.data,
+            ),
         };
         let resident = (
             "limits.max_resident_memory",
@@ -205,10 +205,7 @@ impl Need {
             self.resident,
         );
         for (name, limit, used, estimate) in [stored, resident] {
-            // Without a limit on the data, the `maxmemory` of an older release repeats the one on resident memory.
-            let is_repeated = limit == "maxmemory"
-                && info_number(&info, limit) == info_number(&info, "max_resident_memory");
-            let Some(limit @ 1..) = info_number(&info, limit).filter(|_| !is_repeated) else {
+            let Some(limit @ 1..) = info_number(&info, limit) else {
                 continue;
             };
             let free = |used| HumanBytes(limit.saturating_sub(info_number(&info, used).unwrap_or(0)));

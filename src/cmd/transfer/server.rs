@@ -241,7 +241,7 @@ impl Cluster {
         self.max_request.is_none_or(|limit| bytes <= limit)
     }
 
-    /// An older node disconnects on an oversized request, which would look like a failure of that node.
+    /// Names the key and the remedy, which the node's own error would not.
     pub(super) fn check_request_size(&self, key: &[u8], bytes: usize) -> Result<()> {
         ensure!(
             self.accepts_request(bytes),

@@ -140,16 +140,10 @@ async fn commit_index(caller: &Caller, at: usize) -> Result<u64> {
 
 async fn list(caller: &Caller, at: usize) -> Result<Vec<Deletion>> {
     let reply = ask(caller, at, "DELETIONS").await?;
-    if reply.code() == Some(b"ERR") {
-        bail!(
-            "raftline undo needs a server of a later release than 0.1.3; on the node, use raftline backup --data-dir \
-             DIR --until WHEN, and import that file"
-        );
-    }
     reply.into_list()?.into_iter().map(parse).collect()
 }
 
-/// A later release may add fields, and an earlier one lacks the last two.
+/// A later release may add fields, and 0.1.7 lacks the last two.
 fn parse(row: Reply) -> Result<Deletion> {
     let mut fields = row.into_list()?.into_iter();
     let mut next = || fields.next().context("a deletion has too few fields");

@@ -77,7 +77,7 @@ fn only_the_handshake_of_a_tool_suppresses_the_error() {
     ]);
     assert_eq!(code, Some(0), "{said}");
 
-    // The tools of 0.1.1 began like this, and so can a library.
+    // A library can begin like this.
     let mut library = Connection::tcp(address).unwrap();
     let [.., reply] = [
         "*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n",

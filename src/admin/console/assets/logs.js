@@ -94,9 +94,8 @@ function drawTraffic({ state, requests, inflight }, responses) {
 function drawLog(frame, member, columns, shown) {
   const { id, view, known } = member;
   const progress = peerOf(leaderOf(frame), member)?.progress;
-  const absence = member.version === "0.1.0" ? "0.1.0 does not report its log" : "log unknown";
   const facts = [
-    view ? `commit ${integer(view.commit)}` : known ? `as of ${age(frame.at - known.at)} ago` : absence,
+    view ? `commit ${integer(view.commit)}` : known ? `as of ${age(frame.at - known.at)} ago` : "log unknown",
     progress && `match ${integer(progress.match_index)} · next ${integer(progress.next_index)}`,
   ];
   const cells = drawCells(columns, { node: id, view: known?.view, progress, shown });

@@ -153,14 +153,14 @@ export function renderResources(frame, frames) {
   };
   const columns = Object.entries(COLUMNS).filter(([name]) => isUsed[name] ?? true);
   const rows = frame.members.map((member) => {
-    const { id, view, version } = member;
+    const { id, view } = member;
     if (view?.resources) {
       /** @param {Frame | undefined} earlier */
       const viewIn = (earlier) => earlier?.members.find((other) => other.id === id)?.view;
       const [cpu, outcomes] = [cpuBetween(viewIn(cpuStart), view), outcomesBetween(viewIn(readsStart), view)];
       return { ...view.resources, id, at_ms: view.at_ms, cpu, outcomes };
     }
-    const reason = view || version === "0.1.0" ? "not reported by this version" : stateOf(frame, member);
+    const reason = view ? "not reported" : stateOf(frame, member);
     const note = html("td", { class: "muted", colspan: columns.length - 1 }, reason);
     return html("tr", {}, html("td", {}, html("b", {}, id)), note);
   });

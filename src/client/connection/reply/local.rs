@@ -39,7 +39,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
                 if let Page::Discovery(query) = &page
-                    && !cx.session.has_tool_handshake()
+                    && !cx.session.is_tool()
                 {
                     service.clients.on_discovery(query, client);
                 }

@@ -146,8 +146,6 @@ impl<'a> Context<'a> {
     /// Whether `redis.mode` says that this client finds the leader through SENTINEL, and resends to a new one.
     #[inline]
     pub(crate) fn follows_sentinels(&self) -> bool {
-        self.service.redis_mode() == RedisMode::Sentinel
-            && self.link.is_none()
-            && !self.session.has_tool_handshake()
+        self.service.redis_mode() == RedisMode::Sentinel && self.link.is_none() && !self.session.is_tool()
     }
 }

@@ -12,8 +12,6 @@ pub(crate) enum Probe {
     Masters,
     /// Its second request.
     Replication,
-    /// The `COMMAND` that ends the first handshake of raftline's tools in 0.1.0 and 0.1.1.
-    Commands,
 }
 
 impl Probe {
@@ -23,7 +21,6 @@ impl Probe {
             b"*1\r\n$4\r\ninfo\r\n" => Some(Probe::Ready),
             b"*2\r\n$8\r\nSENTINEL\r\n$7\r\nMASTERS\r\n" => Some(Probe::Masters),
             b"*2\r\n$4\r\nINFO\r\n$11\r\nreplication\r\n" => Some(Probe::Replication),
-            b"*1\r\n$7\r\nCOMMAND\r\n" => Some(Probe::Commands),
             _ => None,
         }
     }

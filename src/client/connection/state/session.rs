@@ -45,8 +45,6 @@ pub(crate) struct Session {
     is_tool: bool,
     /// Whether a HELLO has passed `check::greeting`.
     pub(crate) has_greeted: bool,
-    /// Whether it has identified itself as one. A library can resemble an older tool.
-    has_tool_handshake: bool,
 }
 
 /// Each with its number in [`SavedSettings::read_mode`].
@@ -80,7 +78,6 @@ impl Session {
             spare_watch: None,
             is_tool: false,
             has_greeted: false,
-            has_tool_handshake: false,
         }
     }
 
@@ -215,7 +212,7 @@ impl Session {
                 Replies::Off => u32::MAX,
             },
             no_touch: self.no_touch,
-            is_tool: self.has_tool_handshake,
+            is_tool: self.is_tool,
             ..SavedSettings::default()
         }
     }
@@ -223,7 +220,7 @@ impl Session {
     /// The reverse of [`Session::saved`].
     pub(crate) fn restore(&mut self, saved: SavedSettings, service: &Service) {
         (self.resp3, self.no_touch) = (saved.resp3, saved.no_touch);
-        (self.is_tool, self.has_tool_handshake) = (saved.is_tool, saved.is_tool);
+        self.is_tool = saved.is_tool;
         self.client.details().resp3 = saved.resp3;
         self.replies = match u8::try_from(saved.silent_replies) {
             Ok(0) => Replies::On,
@@ -244,12 +241,8 @@ impl Session {
         self.stale_reader.is_some()
     }
 
-    pub(crate) fn has_tool_handshake(&self) -> bool {
-        self.has_tool_handshake
-    }
-
     pub(crate) fn on_tool_handshake(&mut self) {
-        (self.is_tool, self.has_tool_handshake) = (true, true);
+        self.is_tool = true;
     }
 
     pub(crate) fn monitor(&mut self) -> Option<&mut Monitor> {
@@ -284,10 +277,7 @@ impl Session {
             {
                 self.recognize(Clue::SentinelCheck, service);
             }
-            Probe::Commands if previous.is_some_and(|spec| matches!(spec.name, "HELLO" | "READ")) => {
-                self.is_tool |= self.resp3 && self.client.details().library_name.is_empty();
-            }
-            Probe::Ready | Probe::Replication | Probe::Commands => {}
+            Probe::Ready | Probe::Replication => {}
         }
     }
 
@@ -296,7 +286,7 @@ impl Session {
     pub(crate) fn ping_failure(&self, request: &[u8], service: &Service) -> Option<Error> {
         let fails = request == b"*1\r\n$4\r\nPING\r\n"
             && self.stale_reader.is_none()
-            && !self.has_tool_handshake
+            && !self.is_tool
             && service.node.availability().is_out_of_service()
             && service.persona(&self.client).has(Trait::FailsPingInOutage);
         fails.then(|| Error::new(Code::ClusterDown, "this node cannot serve; ask another node"))

@@ -70,7 +70,7 @@ pub(crate) fn check_change(response: &mut Response, trace: &Trace, session: &Ses
     if let Some(shard) = node.shard()
         && let Some(spec) = trace.command().filter(|spec| !spec.subcommands.is_empty())
         && response.error().is_none()
-        && !session.has_tool_handshake()
+        && !session.is_tool()
         && spec
             .subcommands
             .iter()

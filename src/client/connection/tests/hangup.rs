@@ -340,27 +340,6 @@ async fn a_pending_write_that_may_have_had_an_effect_keeps_the_connection_open()
 }
 
 #[tokio::test]
-async fn the_handshake_of_the_released_tools_keeps_the_error_of_a_wait() {
-    for (handshake, is_tool) in [
-        (&["HELLO 3", "COMMAND"][..], true),
-        (&["HELLO 3", "READ stale", "COMMAND"], true),
-        (&["HELLO 3", LIBRARY, "COMMAND"], false),
-        (&["HELLO 2", "COMMAND"], false),
-        (&["HELLO 3"], false),
-    ] {
-        let mut scripted = Scripted::start();
-        let requests = handshake.iter().chain(&["BRPOP jobs 0", "QUIT"]);
-        let requests: String = requests.map(|request| resp(request)).collect();
-        scripted.client.write_all(requests.as_bytes()).await.unwrap();
-        let node = async {
-            complete(scripted.queue.recv_tasks().await.unwrap(), &[stopping().into()]);
-        };
-        let (output, ()) = tokio::join!(rest(&mut scripted.client), node);
-        assert_eq!(output.contains("-READONLY the node"), is_tool, "{handshake:?}");
-    }
-}
-
-#[tokio::test]
 async fn with_delivery_at_least_once_an_outage_closes_the_connection_over_any_write() {
     let requests = ["SET a 1", "INCR b", "INCR c"].map(resp).concat();
     for (first, second) in [(unknown(), down()), (unknown(), Reply::Ok), (down(), unknown())] {

@@ -66,15 +66,14 @@ pub(crate) fn is_external(command: &Local) -> bool {
 
 fn only_reads(command: &Administration) -> bool {
     use Administration::{
-        ClientKinds, ConfigGet, ConfiguredUsers, Denials, LatencyHistogram, ListClients, SlotLoaders,
-        SlowlogGet, SlowlogLen, Users,
+        ConfigGet, ConfiguredUsers, Denials, LatencyHistogram, ListClients, SlotLoaders, SlowlogGet,
+        SlowlogLen, Users,
     };
     matches!(
         command,
         ListClients(_)
             | Users(_)
             | ConfiguredUsers
-            | ClientKinds
             | SlotLoaders
             | Denials(_)
             | ConfigGet(_)
