@@ -1,6 +1,5 @@
 //! The limit on the process's resident memory: its default, and requests to the allocator to release free memory.
 
-use std::env;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -47,13 +46,7 @@ pub(super) fn limit(running: &Running, configured: Option<u64>) {
                 available_bytes = available,
                 "limits.max_resident_memory"
             );
-            // The unit of 0.1.5 hid the machine's memory, but not the limit of a cgroup.
-            let was_hidden = configured.is_none() && env::var_os("INVOCATION_ID").is_some();
-            let machine =
-                platform::machine_memory_bytes().filter(|bytes| was_hidden && Some(*bytes) == available);
-            running
-                .node
-                .limit_resident_memory(limit, machine.map(Limit::new), request_purge);
+            running.node.limit_resident_memory(limit, request_purge);
         }
         None => {
             tracing::warn!("cannot tell how much memory there is; limits.max_resident_memory has no default")

@@ -163,43 +163,6 @@ fn the_sandbox_hides_no_fact_from_the_node() {
     }
 }
 
-#[test]
-fn a_node_that_has_outgrown_its_first_memory_limit_keeps_serving() {
-    const RAISED: &str = "limits.max_resident_memory is raised to the machine's 100MiB";
-    if !can_run() {
-        return;
-    }
-    // A release without a limit, on a machine with 100 MiB.
-    let machine = Machine::with_unit(&config(1, 1));
-    let restart = |variables: &str| {
-        machine.sh(&format!(
-            r"cd /etc/systemd/system; mkdir -p raftline.service.d; echo 'MemTotal: 102400 kB' >/etc/meminfo
-            echo -e '[Service]\nBindReadOnlyPaths=/etc/meminfo:/proc/meminfo\nEnvironment={variables}' \
-                >raftline.service.d/override.conf; systemctl daemon-reload; systemctl restart raftline"
-        ))
-    };
-    restart("RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY=0 RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL=6");
-    machine.wait_for("raftline cli STATUS", "feature level: 6");
-    machine.sh(
-        "for key in $(seq 56); do raftline cli SETRANGE $key 1048000 end; done; raftline cli RAFT SNAPSHOT",
-    );
-    for _ in 0..2 {
-        restart("");
-        machine.wait_for(
-            "raftline cli STATUS",
-            &format!("feature level: {}", FeatureLevel::LATEST),
-        );
-        machine.wait_for("raftline cli STATUS", RAISED);
-        assert_eq!(
-            machine.sh("raftline cli SET a 1; raftline cli RAFT SNAPSHOT"),
-            "OK\nOK"
-        );
-    }
-    machine.sh("raftline cli FLUSHALL; raftline cli RAFT SNAPSHOT");
-    restart("");
-    assert!(!machine.sh("raftline cli STATUS").contains("PROBLEM"));
-}
-
 /// RAFT REBUILD ends the process, and the unit's Restart= brings the node back.
 #[test]
 #[ignore = "slow"]

@@ -18,7 +18,6 @@ type Meter = Box<dyn Fn(&mut Resources) + Send>;
 #[derive(Clone, Default)]
 pub struct HostCheck {
     check: Arc<Mutex<Option<Check>>>,
-    lasting_problem: Arc<OnceLock<String>>,
     /// The directories with logs that a leader has contradicted.
     contradicted: Arc<OnceLock<Vec<PathBuf>>>,
     users_digest: Arc<AtomicU64>,
@@ -29,11 +28,6 @@ pub struct HostCheck {
 impl HostCheck {
     pub fn set(&self, check: Check) {
         *lock(&self.check) = Some(check);
-    }
-
-    /// Reports this until the node stops.
-    pub(in crate::node) fn set_lasting_problem(&self, problem: String) {
-        self.lasting_problem.get_or_init(|| problem);
     }
 
     /// Reports each of these directories until the operator removes it.
@@ -53,7 +47,6 @@ impl HostCheck {
     pub fn run(&self, membership: &Membership) -> Vec<String> {
         let check = lock(&self.check);
         let mut problems = check.as_ref().map(|check| check(membership)).unwrap_or_default();
-        problems.extend(self.lasting_problem.get().cloned());
         let kept = self
             .contradicted
             .get()

@@ -315,12 +315,12 @@ impl Node {
     }
 
     /// Limits the resident memory of the process; call it once, before the node runs. The node calls `purge`, which
-    /// must not block, to have free memory returned to the system. See [`MemoryLimit::raised`].
-    pub(crate) fn limit_resident_memory(&self, limit: Limit, raised: Option<Limit>, purge: fn()) {
+    /// must not block, to have free memory returned to the system.
+    pub(crate) fn limit_resident_memory(&self, limit: Limit, purge: fn()) {
         self.shared.ledger.assume_full(limit);
         self.process
             .memory_limit
-            .get_or_init(|| MemoryLimit { limit, raised, purge });
+            .get_or_init(|| MemoryLimit { limit, purge });
     }
 
     /// Makes this node not ready, and withdraws its priority, so that no leader prefers it as a successor.

@@ -1,16 +1,12 @@
 //! Measures the resident memory of the process for the replica, and decides when to defragment it and to return free
 //! memory early.
 
-use std::path::Path;
-use std::{fs, io};
+use std::io;
 
 use crate::base::platform::{ResidentMemory, release_empty_pages};
-use crate::kv::{Defragmentation, FeatureLevel, Store};
-use crate::node::memory::{Limit, MemoryState, Usage};
+use crate::kv::Defragmentation;
+use crate::node::memory::{Limit, Usage};
 use crate::raft::{Index, Ticks};
-
-/// An empty file in the data directory, which keeps a [raised](MemoryLimit::raised) limit across restarts.
-pub(super) const RAISED_MARKER: &str = "memory-limit-raised";
 
 /// The time between two measurements on a busy node. One takes a few microseconds and never blocks.
 const MEASURE_INTERVAL_MS: u64 = 10;
@@ -51,38 +47,8 @@ impl Bursts {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemoryLimit {
     pub(super) limit: Limit,
-    /// Set if an earlier release may have run here without a limit. It is for data that has outgrown `limit`.
-    pub(super) raised: Option<Limit>,
     /// Asks the allocator to return free memory to the system. Must not block.
     pub(super) purge: fn(),
-}
-
-impl MemoryLimit {
-    /// Raises the limit if the loaded data would otherwise make an upgraded node delay or reject writes. Returns the
-    /// problem to report then. It may block.
-    pub(super) fn fit_upgraded(&mut self, store: &Store, dir: &Path) -> Option<String> {
-        let marker = dir.join(RAISED_MARKER);
-        let raised = self
-            .raised
-            .filter(|_| store.level() < FeatureLevel::V7 || marker.exists());
-        let used_bytes = ResidentMemory::open().and_then(|mut resident| resident.bytes());
-        // A cache can shrink instead, and would grow to any limit.
-        let lasting_bytes = used_bytes.map(|bytes| bytes.saturating_sub(store.cache_footprint()));
-        let is_tight = lasting_bytes.is_ok_and(|bytes| bytes >= self.limit.start_of(MemoryState::Tight));
-        let Some(raised) = raised.filter(|_| is_tight) else {
-            let _ = fs::remove_file(marker);
-            return None;
-        };
-        if let Err(error) = fs::write(&marker, "") {
-            tracing::warn!(file = %marker.display(), %error, "cannot record the raised memory limit");
-        }
-        let default = std::mem::replace(&mut self.limit, raised);
-        Some(format!(
-            "limits.max_resident_memory is raised to the machine's {raised}, because the data took over 90% of the \
-             default, {default}, when this node was upgraded; the kernel can kill the node before it rejects writes: \
-             add memory or delete keys and restart, or set limits.max_resident_memory"
-        ))
-    }
 }
 
 #[derive(Debug)]
@@ -183,12 +149,7 @@ mod tests {
 
     fn gauge() -> MemoryGauge {
         let (limit, purge) = (Limit::new(1000), || {});
-        MemoryGauge::open(MemoryLimit {
-            limit,
-            purge,
-            raised: None,
-        })
-        .unwrap()
+        MemoryGauge::open(MemoryLimit { limit, purge }).unwrap()
     }
 
     fn runs_pass(gauge: &mut MemoryGauge, second: u64, applied: u64, snapshot: u64, usage: &Usage) -> bool {

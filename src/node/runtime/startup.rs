@@ -11,7 +11,6 @@ use super::driver::Driver;
 use super::handle::{Queue, reply_loading};
 use super::io::Io;
 use super::joining::JoinIo;
-use super::memory::MemoryLimit;
 use super::persist::{Disk, Job, SmallFiles};
 use super::replay::Replayed;
 use super::snapshot_workers::SnapshotThreads;
@@ -63,7 +62,7 @@ pub async fn run_with(
         () = stop.cancelled() => return Ok(()),
     };
     let level = peer_password::logged_level(&loaded);
-    let memory = memory_limit(&queue, &loaded, &dir);
+    let memory = queue.process.memory_limit.get().copied();
     let (mut storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
     storage.set_reserve(options.machine.min_free_space_bytes);
@@ -106,15 +105,6 @@ pub async fn run_with(
     let driver = Driver::new(engine, io, queue, events, done, snapshot_events, options.pulse);
     let driver = driver.with_memory_limit(memory).with_secret(stored_secret);
     driver.run(stop).await
-}
-
-fn memory_limit(queue: &Queue, loaded: &Loaded, dir: &Path) -> Option<MemoryLimit> {
-    let mut memory = *queue.process.memory_limit.get()?;
-    if let Some(problem) = memory.fit_upgraded(&loaded.store, dir) {
-        tracing::warn!("{problem}");
-        queue.shared.health_check.set_lasting_problem(problem);
-    }
-    Some(memory)
 }
 
 fn start_io(

@@ -9,13 +9,12 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
-use crate::node::runtime::memory::RAISED_MARKER;
 use crate::node::runtime::peer_password::SECRET_NAME;
 use crate::storage::fs::{Fs, RealFs, durable_replace};
 use crate::storage::{REDIS_EVICTION_NAME, REDIS_RECORD_NAME};
 
 /// No running node removes one of them.
-const NAMES: [&str; 4] = [RAISED_MARKER, SECRET_NAME, REDIS_EVICTION_NAME, REDIS_RECORD_NAME];
+const NAMES: [&str; 3] = [SECRET_NAME, REDIS_EVICTION_NAME, REDIS_RECORD_NAME];
 
 /// Each path, with its content once it has had any.
 #[derive(Default)]
