@@ -6,6 +6,7 @@ nameOverride: ""
 fullnameOverride: ""
 
 # The image's name in your registry. The default is raftline:VERSION in a released chart, and otherwise raftline:local.
+# It must be of release 0.1.7 or later.
 # image: registry.example.com/raftline:VERSION
 # For images that name no registry. The default is global.imageRegistry.
 imageRegistry: ""
@@ -31,10 +32,10 @@ stopDelaySeconds: 10
 # Sentinel and Cluster clients then cannot connect. Choose `sentinel` if all use Sentinel. Empty means `auto`.
 redisMode: ""
 # With `at-least-once`, a failure repeats a popped job instead of losing it. See docs/guides/queues.md. Empty leaves the
-# cluster's setting as it is, which is `at-most-once` at first. Any other value needs an image of 0.1.6 or later.
+# cluster's setting as it is, which is `at-most-once` at first.
 delivery: ""
 # The databases whose keys may be evicted when memory is full, as in [1]. See docs/guides/caches.md. Empty leaves the
-# cluster's setting as it is. Any other value needs an image of 0.1.7 or later.
+# cluster's setting as it is.
 cacheDatabases: []
 # With `lease`, a node serves most reads without a round trip, but relies on its clock. See docs/guides/local-reads.md.
 # Empty means `quorum`.

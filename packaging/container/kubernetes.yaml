@@ -150,7 +150,7 @@ spec:
             - name: SLOTS
               valueFrom:
                 configMapKeyRef: {name: raftline-slots, key: raftline}
-            - name: "OPTIONAL_RAFTLINE_NODE__STOP_DELAY"
+            - name: "RAFTLINE_NODE__STOP_DELAY"
               value: "10s"
           ports:
             - {name: client, containerPort: 7238}

@@ -105,25 +105,3 @@ storageClassName: {{ quote . }}
 resources:
   requests: {storage: {{ .storage }}}
 {{- end }}
-
-{{/*
-The prefix of the variables for `stopDelaySeconds` and `clusterUsers`. An upgrade of the chart may keep an earlier
-image. Before 0.1.5, an image fails on the plain variables, and 0.1.5 ignores the optional ones. They are therefore
-plain if anything shows that the image has these settings: its tag, a value other than the default, or an installed pod
-with this image and the plain variable.
-*/}}
-{{- define "raftline.rolloutPrefix" }}
-{{- $image := .Values.image | default "" }}
-{{- $isChosen := or (kindIs "slice" .Values.clusterUsers) (ne (int .Values.stopDelaySeconds) 10) }}
-{{- $isPlain := or $isChosen (regexMatch `:v?0\.1\.5\b` $image) }}
-{{- $name := (include "raftline.shards" . | fromYamlArray | first).name }}
-{{- $set := include "raftline.lookup" (list "apps/v1" "StatefulSet" .Release.Namespace $name) | fromJson }}
-{{- range $container := dig "spec" "template" "spec" "containers" list $set }}
-  {{- range $container.env }}
-    {{- if and $image (eq .name "RAFTLINE_NODE__STOP_DELAY") (hasSuffix $image $container.image) }}
-      {{- $isPlain = true }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- ternary "RAFTLINE_" "OPTIONAL_RAFTLINE_" (and $isPlain (not (regexMatch `:v?0\.1\.[0-4]\b` $image))) }}
-{{- end }}

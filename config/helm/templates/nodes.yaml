@@ -10,13 +10,12 @@
   {{- end }}
 {{- end }}
 {{- $env := dict }}
-{{- $prefix := include "raftline.rolloutPrefix" . }}
 {{- /* The clients of a single node cannot move, and the delay would keep its next pod from starting. */}}
 {{- if and .Values.stopDelaySeconds (gt (int .Values.replicas) 1) }}
-  {{- $_ := set $env (print $prefix "NODE__STOP_DELAY") (print .Values.stopDelaySeconds "s") }}
+  {{- $_ := set $env "RAFTLINE_NODE__STOP_DELAY" (print .Values.stopDelaySeconds "s") }}
 {{- end }}
 {{- if and $isSharded (kindIs "slice" .Values.clusterUsers) }}
-  {{- $_ := set $env (print $prefix "SHARD__CLUSTER_USERS") (join "," .Values.clusterUsers) }}
+  {{- $_ := set $env "RAFTLINE_SHARD__CLUSTER_USERS" (join "," .Values.clusterUsers) }}
 {{- end }}
 {{- with .Values.redisMode }}
   {{- $_ := set $env "RAFTLINE_REDIS__MODE" . }}
@@ -24,7 +23,6 @@
 {{- with .Values.readMode }}
   {{- $_ := set $env "RAFTLINE_RAFT__READ_MODE" . }}
 {{- end }}
-{{- /* Not optional: an image that ignored it would lose jobs. */}}
 {{- with .Values.delivery }}
   {{- $_ := set $env "RAFTLINE_CLUSTER__DELIVERY" . }}
 {{- end }}

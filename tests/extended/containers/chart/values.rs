@@ -247,64 +247,25 @@ fn numbers_and_booleans_in_env_keep_their_spelling() {
 }
 
 #[test]
-fn the_settings_for_a_rollout_are_optional_unless_the_image_is_known_to_have_them() {
-    const PREFIXES: [&str; 2] = ["RAFTLINE_", "OPTIONAL_RAFTLINE_"];
-    let [plain, optional] = PREFIXES;
+fn the_settings_for_a_rollout_become_variables() {
     let Some(chart) = Chart::new() else { return };
-    for (values, prefix, expected, grace_s) in [
-        ("replicas: 1", optional, [None, None], 40),
-        ("shards: 1", optional, [Some("10s"), None], 40),
-        ("shards: 2, image: 'a:prod'", optional, [Some("10s"), None], 40),
-        ("image: 'a:0.1.5'", plain, [Some("10s"), None], 40),
-        (
-            "image: 'a:prod', stopDelaySeconds: 90",
-            plain,
-            [Some("90s"), None],
-            120,
-        ),
-        (
-            "shards: 2, image: 'a:prod', clusterUsers: [a, b]",
-            plain,
-            [Some("10s"), Some("a,b")],
-            40,
-        ),
-        (
-            "shards: 2, image: 'a:0.1.4', clusterUsers: [a]",
-            optional,
-            [Some("10s"), Some("a")],
-            40,
-        ),
+    for (values, expected, grace_s) in [
+        ("replicas: 1", [None, None], 40),
+        ("shards: 1", [Some("10s"), None], 40),
+        ("shards: 2", [Some("10s"), None], 40),
+        ("stopDelaySeconds: 90", [Some("90s"), None], 120),
+        ("shards: 2, clusterUsers: [a, b]", [Some("10s"), Some("a,b")], 40),
         (
             "shards: 2, stopDelaySeconds: 0, clusterUsers: []",
-            plain,
             [None, Some("")],
             30,
         ),
     ] {
         let objects = chart.render("a", format!("{{{values}}}"));
-        for each in PREFIXES {
-            let names = ["NODE__STOP_DELAY", "SHARD__CLUSTER_USERS"];
-            let found = names.map(|name| variable(&objects, &format!("{each}{name}")));
-            assert_eq!(
-                found,
-                if each == prefix { expected } else { [None; 2] },
-                "{values}"
-            );
-        }
+        let names = ["RAFTLINE_NODE__STOP_DELAY", "RAFTLINE_SHARD__CLUSTER_USERS"];
+        assert_eq!(names.map(|name| variable(&objects, name)), expected, "{values}");
         let pod = pod_of(of_kind(&objects, "StatefulSet")[0]).unwrap();
         assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], grace_s);
-    }
-}
-
-#[test]
-fn an_installed_image_keeps_the_plain_variable_for_its_stop_delay() {
-    const NAME: &str = "RAFTLINE_NODE__STOP_DELAY";
-    let Some(chart) = Chart::new() else { return };
-    let installed = chart.render("a", json!({"image": "a:prod", "env": {NAME: "10s"}}));
-    chart.connect("a", &installed);
-    for (image, expected) in [("a:prod", Some("10s")), ("a:other", None)] {
-        let objects = chart.render("a", json!({"image": image}));
-        assert_eq!(variable(&objects, NAME), expected, "{image}");
     }
 }
 
