@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use raftline::client::{PasswordHash, Rule, User};
 use raftline::config::{Config, ConfigError, LogFormat, Member, Settings};
+use raftline::kv::FeatureLevel;
 use raftline::raft::NodeId;
 use support::environment::NO_DATA;
 
@@ -306,12 +307,27 @@ fn a_priority_is_bounded_and_needs_a_restart() {
 #[test]
 fn the_feature_level_can_be_pinned_until_a_restart() {
     let unpinned = settings(GOOD, []).unwrap();
-    let pinned = settings(&format!("{GOOD}max_feature_level = 1"), []).unwrap();
+    let pinned = settings(&format!("{GOOD}max_feature_level = 8"), []).unwrap();
     assert_eq!(unpinned, Settings::from(pinned.config.clone()));
-    assert_eq!(pinned.extensions.max_feature_level, Some(1));
+    assert_eq!(pinned.extensions.max_feature_level, Some(8));
     assert_eq!(pinned.needs_restart(&unpinned), ["cluster.max_feature_level"]);
-    let variable = [("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL".into(), "1".into())];
+    let variable = [("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL".into(), "8".into())];
     assert_eq!(settings(GOOD, variable), Ok(pinned));
+}
+
+#[test]
+fn a_feature_level_below_the_floor_is_rejected_with_the_remedy() {
+    for level in 0..FeatureLevel::FLOOR.0 {
+        let variable = [("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL", &*level.to_string())];
+        let in_file = refused(&format!("max_feature_level = {level}"));
+        for error in [in_file, parse(GOOD, &variable).unwrap_err()] {
+            assert!(error.contains("cluster.max_feature_level: found"), "{error}");
+            assert!(
+                error.contains("at no lower feature level; remove the key"),
+                "{error}"
+            );
+        }
+    }
 }
 
 #[test]

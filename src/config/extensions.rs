@@ -35,8 +35,8 @@ pub(super) const LEASE_DISTANCE: Duration = Duration::from_millis(3);
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Extensions {
-    /// `cluster.max_feature_level`: the highest feature level that the cluster may be raised to, at least 1. `None`
-    /// leaves it unpinned.
+    /// `cluster.max_feature_level`: the highest feature level that the cluster may be raised to, at least the floor.
+    /// `None` leaves it unpinned.
     pub max_feature_level: Option<u32>,
     /// `cluster.delivery` and `cluster.delivery_except`.
     pub(crate) delivery: Option<DeliveryKeys>,

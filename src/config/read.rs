@@ -14,7 +14,7 @@ use crate::base::platform::host_name;
 use crate::base::slot::SlotRange;
 use crate::base::units;
 use crate::client::{KEEPALIVE, KEEPALIVE_MAX, STANDALONE_NODE_ID_MAX};
-use crate::kv::{DATABASES_MAX, DbSet, DeliveryKeys, DeliveryMode};
+use crate::kv::{DATABASES_MAX, DbSet, DeliveryKeys, DeliveryMode, FeatureLevel};
 use crate::net::TlsFiles;
 use crate::net::unix::SocketFile;
 use crate::node::RedisMode;
@@ -237,12 +237,7 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         "cache_databases",
     ];
     let mut table = source.section("cluster", &known);
-    extensions.max_feature_level = source.read(
-        &mut table,
-        "max_feature_level",
-        "a whole number above 0",
-        |item| u32::try_from(item.integer()?).ok().filter(|level| *level > 0),
-    );
+    extensions.max_feature_level = max_feature_level(source, &mut table);
     extensions.delivery = delivery(source, &mut table, &mut extensions.warnings);
     extensions.cache_databases = cache_databases(source, &mut table);
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
@@ -258,6 +253,20 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         ignores_members,
         members,
     }
+}
+
+fn max_feature_level(source: &mut Source, table: &mut Table) -> Option<u32> {
+    let floor = FeatureLevel::FLOOR.0;
+    let expected = format!(
+        "a whole number of at least {floor}, because this release serves clients at no lower feature level; remove \
+         the key"
+    );
+    let read = |item: &Item| {
+        u32::try_from(item.integer()?)
+            .ok()
+            .filter(|level| *level >= floor)
+    };
+    source.read(table, "max_feature_level", &expected, read)
 }
 
 fn delivery(source: &mut Source, table: &mut Table, warnings: &mut Vec<String>) -> Option<DeliveryKeys> {

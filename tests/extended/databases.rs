@@ -1,4 +1,4 @@
-//! Numbered databases through a follower, across restarts and backups, and below their feature level.
+//! Numbered databases through a follower, and across restarts and backups.
 
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
@@ -63,34 +63,6 @@ fn databases_stay_apart_through_a_follower_a_restart_and_a_backup() {
     assert_eq!(code, Some(0), "{said}");
     let (_, said) = tool(&["inspect", &file]);
     assert!(said.contains("db0     2\n    db63    1\n"), "{said}");
-}
-
-#[test]
-fn below_level_3_select_is_rejected_and_flushdb_with_it() {
-    let cluster = Cluster::builder(2)
-        .steady()
-        .set("cluster", "max_feature_level = 2")
-        .start();
-    let mut client = cluster.client(cluster.follower());
-    wait_for("feature level 2", SOON, || {
-        client.call("SADD keep 1").unwrap().code().is_none().then_some(())
-    });
-    let rejection = format!("{:?}", client.call("SELECT 1").unwrap());
-    assert!(rejection.contains("needs feature level 3"), "{rejection}");
-    assert_eq!(client.call("FLUSHDB").unwrap().code(), Some("ERR"));
-    assert_eq!(client.call("COPY keep copy DB 0").unwrap(), Reply::Integer(1));
-    assert_eq!(
-        client
-            .call("EVAL \"return(redis.pcall('MOVE','keep',1))\" 0")
-            .unwrap()
-            .code(),
-        Some("ERR")
-    );
-    for flush in ["FLUSHALL", "EVAL \"return(redis.call('FLUSHALL'))\" 0"] {
-        assert_eq!(client.call("SET k v").unwrap(), Reply::ok());
-        assert_eq!(client.call(flush).unwrap(), Reply::ok());
-        assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
-    }
 }
 
 #[test]

@@ -88,26 +88,6 @@ fn config_get_by_name_gives_the_acknowledged_value_or_without_a_quorum_the_appli
 }
 
 #[test]
-fn a_lower_feature_level_shows_the_defaults_and_rejects_the_setting() {
-    for level in [1, 6] {
-        let cluster = Cluster::builder(1)
-            .set("cluster", &format!("max_feature_level = {level}"))
-            .start();
-        wait_for("a write", SOON, || {
-            (cluster.call(1, "SET k v") == Reply::ok()).then_some(())
-        });
-        let values = ["delivery", "maxmemory", "maxmemory-policy"].map(|name| setting(&cluster, 1, name));
-        assert_eq!(values, ["at-most-once", "0", "noeviction"]);
-        assert_eq!(
-            cluster.call(1, "CONFIG SET maxmemory-policy noeviction"),
-            Reply::ok()
-        );
-        let rejected = format!("{:?}", cluster.call(1, "CONFIG SET delivery at-least-once"));
-        assert!(rejected.contains("needs feature level 7"), "{rejected}");
-    }
-}
-
-#[test]
 fn the_configuration_applies_when_it_changes() {
     let keys = format!("{AT_LEAST_ONCE}\ndelivery_except = [\"sem:*\", \"{{a}}\"]");
     let mut cluster = Cluster::builder(1).set("cluster", &keys).start();

@@ -156,14 +156,6 @@ fn a_member_far_from_a_near_quorum_reads_locally_only_if_a_setting_allows_it() {
 }
 
 #[test]
-fn below_level_7_only_the_leader_reads_locally() {
-    let builder = with_default_leases().set("cluster", "max_feature_level = 6");
-    let cluster = builder.start().flushed();
-    read_until(&cluster, cluster.follower(), "GET key", "disabled");
-    read_until(&cluster, cluster.leader(), "GET key", "local");
-}
-
-#[test]
 fn info_the_metrics_and_the_cluster_view_count_only_lease_reads() {
     let cluster = Cluster::builder(3).steady().start().flushed();
     let (leader, follower) = (cluster.leader(), cluster.follower());

@@ -57,9 +57,9 @@ fn start_with_defaults(container_bytes: u64) -> Cluster {
 /// Waits for a feature level at which `maxmemory` counts memory.
 fn await_memory_unit(cluster: &Cluster) {
     for id in cluster.ids() {
-        wait_until("feature level 6", SOON, || {
+        wait_until("the feature level", SOON, || {
             let level = cluster.answering(id).feature_level;
-            (level >= Some(FeatureLevel::V6.0)).then_some(()).ok_or(level)
+            (level >= Some(FeatureLevel::FLOOR.0)).then_some(()).ok_or(level)
         });
     }
 }

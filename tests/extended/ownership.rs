@@ -1,4 +1,4 @@
-//! Ownership, quotas and the commands of feature level 2, through followers and across the raise of the level.
+//! Ownership and quotas, through followers.
 
 use std::process::Command;
 
@@ -123,47 +123,4 @@ fn users_are_separated_through_a_follower() {
         .output()
         .unwrap();
     assert_eq!(cli.stdout, b"1\n", "{cli:?}");
-}
-
-#[test]
-fn what_was_created_at_level_1_stays_usable_after_the_raise() {
-    const PIN: &str = "max_feature_level = 1";
-    let mut cluster = Cluster::builder(3).steady().set("cluster", PIN).start();
-    let unpin = |cluster: &mut Cluster, id| {
-        cluster.reconfigure(id, PIN, "");
-        cluster.terminate(id);
-        cluster.restart(id);
-        cluster.answering(id);
-    };
-    for id in [1, 2] {
-        unpin(&mut cluster, id);
-    }
-    cluster.make_leader(1);
-    add_users(&cluster, 2);
-    let mut app = User::log_in(&cluster, 2, "app");
-    for line in ["DELPREFIX app/", "ONCE t DELPREFIX app/", "RAFT SYNCTIME"] {
-        app.assert_says(line, "node 3");
-    }
-    let (lease, session) = (app.number("LEASE GRANT 600000"), app.number("SESSION OPEN"));
-    assert_eq!(app.number("ONCE t INCR app/n"), 1);
-    app.assert_says(&format!("LEASE REVOKE {lease}"), "NOPERM");
-    app.assert_says(
-        "STATUS",
-        &format!("feature level: 1; node 1 runs {}", env!("CARGO_PKG_VERSION")),
-    );
-
-    unpin(&mut cluster, 3);
-    wait_for_latest_level(&cluster, 2);
-    assert!(
-        cluster
-            .http(2, "/status")
-            .contains(&format!(r#""feature_level":{}"#, FeatureLevel::LATEST))
-    );
-    assert_eq!(app.number("ONCE t INCR app/n"), 1);
-    assert_eq!(
-        app.call(&format!("SEQ {session} 1 SET app/lock me LEASE {lease}")),
-        Reply::ok()
-    );
-    assert_eq!(app.number("DELPREFIX app/"), 2);
-    assert_eq!(app.call("RAFT SYNCTIME"), Reply::ok());
 }

@@ -127,11 +127,11 @@ fn requests_wait_for_a_cluster_that_starts_later_and_uses_tls() {
 
 #[test]
 fn a_proxy_says_why_it_cannot_use_a_cluster() {
-    let mut cluster = Cluster::builder(1)
-        .set("cluster", "max_feature_level = 7")
-        .start();
+    let mut cluster = Cluster::builder(1).start();
     let proxy = Sidecar::start(&cluster.addresses(), &[]);
-    proxy.await_page("/readyz", "needs feature level 8");
+    wait_for("a write through the proxy", SOON, || {
+        (proxy.client().call("SET k v").ok()? == Reply::ok()).then_some(())
+    });
     cluster.kill_9(1);
     cluster.wipe(1);
     cluster.restart(1);

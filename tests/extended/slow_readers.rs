@@ -20,8 +20,11 @@ fn metric(cluster: &Cluster, name: &str) -> u64 {
     value.unwrap().parse().unwrap()
 }
 
+/// Makes a new version of each whole value, with a short entry.
 fn overwrite_all(writer: &mut Client) {
-    let requests: Vec<_> = (0..KEYS).map(|n| format!("SETRANGE app/{n} 0 x")).collect();
+    let requests: Vec<_> = (0..KEYS)
+        .map(|n| format!("BITOP OR app/{n} app/{n} absent"))
+        .collect();
     writer.send(&requests.join("\n")).unwrap();
     for _ in requests {
         assert_eq!(writer.receive().unwrap(), Reply::Integer(VALUE_BYTES as i64));
@@ -30,9 +33,7 @@ fn overwrite_all(writer: &mut Client) {
 
 #[test]
 fn the_oldest_readers_are_disconnected_and_the_node_stays_within_a_memory_cap() {
-    // Up to level 2, SETRANGE makes a new version of a whole value with a short entry.
     let cluster = Cluster::builder(1)
-        .set("cluster", "max_feature_level = 2")
         .set("limits", "max_memory = \"64MiB\"")
         .start();
     let cap = Rlimit {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use support::cluster::Cluster;
 use support::resp::{Connection, Reply};
 
 use crate::compare::shown;
@@ -13,13 +12,6 @@ fn send(connection: &mut Connection, line: &str) -> String {
     shown(&call(connection, &Vec::from_iter(line.split(' '))))
 }
 
-fn at_level_7() -> Cluster {
-    Cluster::builder(1)
-        .set("cluster", "max_feature_level = 7")
-        .start()
-        .flushed()
-}
-
 /// Compares a server with one column of the table.
 fn assert_column(connection: &mut Connection, column: usize) {
     for row in include_str!("transactions.txt")
@@ -27,7 +19,7 @@ fn assert_column(connection: &mut Connection, column: usize) {
         .filter(|row| !row.starts_with('#'))
     {
         let cells = Vec::from_iter(row.split_whitespace());
-        let command = cells[5..].join(" ").replace("LONG", &"x".repeat(70_000));
+        let command = cells[3..].join(" ").replace("LONG", &"x".repeat(70_000));
         for line in [
             "FLUSHALL",
             "XGROUP CREATE x g $ MKSTREAM",
@@ -57,14 +49,16 @@ fn an_argument_fails_alone_unless_the_error_is_our_own() {
         };
         send(&mut pair.raftline[0], hello);
         assert_column(&mut pair.redis[0], column);
-        assert_column(&mut pair.raftline[0], 4);
+        assert_column(&mut pair.raftline[0], 2);
     }
 }
 
-#[test]
-fn level_7_keeps_the_results_of_its_release() {
-    let cluster = at_level_7();
-    assert_column(&mut Connection::tcp(cluster.client_address(1)).unwrap(), 3);
+/// Such a command aborts an EXEC under SEQ. Any other fails there for lack of the session, and does not run either.
+fn is_queued_as_invalid(connection: &mut Connection, line: &str) -> bool {
+    for line in ["MULTI", "SET k v", line] {
+        send(connection, line);
+    }
+    send(connection, "SEQ 999999999 1 EXEC").contains("discarded because of:")
 }
 
 #[test]
@@ -75,8 +69,6 @@ fn every_command_is_queued_with_invalid_arguments_if_redis_queues_it() {
     let Reply::List(_, names) = call(&mut pair.raftline[0], &["COMMAND", "LIST"]) else {
         panic!("COMMAND LIST has failed")
     };
-    let held = at_level_7();
-    let mut older = Connection::tcp(held.client_address(1)).unwrap();
     let mut differences = BTreeSet::new();
     for name in &names {
         let name = shown(name).replace(['$', '"'], "").replace('|', " ");
@@ -96,8 +88,8 @@ fn every_command_is_queued_with_invalid_arguments_if_redis_queues_it() {
             let ours = queue(&mut pair.raftline[0]);
             let differs = match (queue(&mut pair.redis[0]) == "+QUEUED", ours == "+QUEUED") {
                 (true, false) => !ours.contains("not allowed inside a transaction"),
-                // One of our own commands must be valid, and level 7 queues no other.
-                (false, true) => queue(&mut older) != ours,
+                // One of our own commands must be valid.
+                (false, true) => is_queued_as_invalid(&mut pair.raftline[0], &line),
                 _ => false,
             };
             differences.extend(differs.then(|| name.clone()));

@@ -254,21 +254,3 @@ fn a_redis_url_selects_all_databases_or_one() {
         cluster.call(1, "FLUSHALL");
     }
 }
-
-#[test]
-fn below_level_3_only_database_0_is_exported_and_imported() {
-    let cluster = Cluster::builder(1)
-        .set("cluster", "max_feature_level = 2")
-        .start()
-        .flushed();
-    expect(
-        &cluster,
-        "raftline cli SET a 0; raftline export all",
-        0,
-        &["all: 1 key"],
-    );
-    let import = r#"echo '{"db":1,"key":"b","value":"1"}' | raftline import"#;
-    expect(&cluster, import, 1, &["nothing was imported", "feature level 3"]);
-    expect(&cluster, &piped("SELECT 1,DEL a"), 1, &["feature level 3"]);
-    assert_eq!(cluster.call(1, "KEYS *").into_texts(), ["a"]);
-}

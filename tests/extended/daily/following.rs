@@ -489,20 +489,8 @@ fn an_incomplete_copy_can_only_be_aborted() {
 }
 
 #[test]
-fn below_level_4_an_import_can_be_finished_but_not_started() {
-    let Some(source) = start_source(Product::Redis7, &[]) else {
-        return;
-    };
-    let cluster = Cluster::builder(1)
-        .set("cluster", "max_feature_level = 3")
-        .start()
-        .flushed();
-    expect(
-        &cluster,
-        &procedure(&source),
-        1,
-        &["feature level 4", "omit --follow"],
-    );
+fn finish_releases_held_expiries_that_no_import_owns() {
+    let cluster = Cluster::builder(1).start().flushed();
     let (copy, time) = (cluster.client_address(1), 4_000_000_000_000_u64);
     ask(copy, &format!("SET held v PXAT {}", time + (1 << 45)));
     expect(&cluster, "raftline import --finish", 0, &["have their TTLs"]);

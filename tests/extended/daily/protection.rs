@@ -123,14 +123,3 @@ fn the_configured_cache_databases_apply_when_they_change_and_stay_when_they_are_
     }
     assert_eq!(cluster.call(1, "SELECT 20"), Reply::ok());
 }
-
-#[test]
-fn cache_databases_that_cannot_apply_yet_are_a_problem() {
-    let keys = "cache_databases = [1]\nmax_feature_level = 7";
-    let cluster = Cluster::builder(1).set("cluster", keys).start();
-    wait_for_status(
-        &cluster,
-        1,
-        &["cluster.cache_databases needs feature level 8", "evicts nothing"],
-    );
-}

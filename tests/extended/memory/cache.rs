@@ -205,21 +205,3 @@ fn a_restarted_node_does_not_pretend_to_have_turned_eviction_off() {
     let reply = cluster.call(1, "CONFIG SET maxmemory-policy noeviction");
     assert_eq!(reply.code(), Some("CLUSTERDOWN"));
 }
-
-#[test]
-fn below_level_5_only_the_policy_in_effect_can_be_set_also_before_an_election() {
-    let pin = "max_feature_level = 4";
-    let pinned = Cluster::builder(2).set("cluster", pin);
-    let mut cluster = pinned.set("limits", "request_timeout = '30s'").start();
-    cluster.await_level(4);
-    (1..=2).for_each(|id| cluster.kill_9(id));
-    cluster.reconfigure(1, pin, "");
-    cluster.restart(1);
-    cluster.answering(1);
-    let mut client = cluster.client(1);
-    client.send("CONFIG SET maxmemory-policy noeviction").unwrap();
-    cluster.restart(2);
-    assert_eq!(client.receive().unwrap(), Reply::ok());
-    let reply = client.call("CONFIG SET maxmemory-policy allkeys-lru").unwrap();
-    assert_eq!(reply.code(), Some("ERR"));
-}

@@ -219,17 +219,11 @@ const PATHS: [&[&str]; 3] = [
 
 #[test]
 #[ignore = "slow"]
-fn the_unit_follows_from_the_level_and_the_earlier_limit_on_every_path() {
-    let latest = FeatureLevel::LATEST.0;
-    for (level, earlier, unit) in [
-        (5, Earlier::Nothing, "data"),
-        (5, Earlier::Configured, "data"),
-        (5, Earlier::Stored, "data"),
-        (6, Earlier::Nothing, "memory"),
-        (6, Earlier::Configured, "data"),
-        (latest, Earlier::Nothing, "memory"),
-        (latest, Earlier::Configured, "data"),
-        (latest, Earlier::Stored, "memory"),
+fn the_unit_follows_from_the_earlier_limit_on_every_path() {
+    for (earlier, unit) in [
+        (Earlier::Nothing, "memory"),
+        (Earlier::Configured, "data"),
+        (Earlier::Stored, "memory"),
     ] {
         let configured = if earlier == Earlier::Configured {
             "max_memory = '64KiB'"
@@ -237,10 +231,8 @@ fn the_unit_follows_from_the_level_and_the_earlier_limit_on_every_path() {
             ""
         };
         let builder = Cluster::builder(2).steady().set("limits", configured);
-        let mut cluster = builder
-            .set("cluster", &format!("max_feature_level = {level}"))
-            .start();
-        cluster.await_level(level);
+        let mut cluster = builder.start();
+        cluster.await_level(FeatureLevel::LATEST.0);
         let reset = |client: &mut Client| {
             put_eventually(client, "CONFIG SET maxmemory 0");
             if earlier == Earlier::Stored {
@@ -249,28 +241,24 @@ fn the_unit_follows_from_the_level_and_the_earlier_limit_on_every_path() {
         };
         let check = |client: &mut Client, path: &str| {
             let limit = client.call("CONFIG GET maxmemory").unwrap().into_texts();
-            assert_eq!(limit, ["maxmemory", "70000"], "{level}, {earlier:?}, {path}");
+            assert_eq!(limit, ["maxmemory", "70000"], "{earlier:?}, {path}");
             wait_until("the unit in INFO", SOON, || {
                 let info = client.call("INFO memory").unwrap().into_texts();
                 let has = |line: &str| info.iter().any(|own| own == line);
                 let is_right = has("maxmemory:70000") && has(&format!("maxmemory_counts:{unit}"));
-                is_right.then_some(()).ok_or((level, earlier, path, info.clone()))
+                is_right.then_some(()).ok_or((earlier, path, info.clone()))
             });
         };
         let mut client = cluster.client(cluster.follower());
         for lines in PATHS {
             reset(&mut client);
             for line in lines {
-                assert_eq!(
-                    client.call(line).unwrap().code(),
-                    None,
-                    "{level}, {earlier:?}, {lines:?}"
-                );
+                assert_eq!(client.call(line).unwrap().code(), None, "{earlier:?}, {lines:?}");
             }
             check(&mut client, &lines.join("; "));
         }
 
-        // A node that restarts alone does not know the feature level yet.
+        // A node that restarts alone has not applied its log yet.
         reset(&mut client);
         (1..=2).for_each(|id| cluster.kill_9(id));
         cluster.restart(1);
@@ -280,11 +268,7 @@ fn the_unit_follows_from_the_level_and_the_earlier_limit_on_every_path() {
         assert_eq!(client.call(SETTING).unwrap(), Reply::text("QUEUED"));
         cluster.restart(2);
         cluster.whole();
-        assert_eq!(
-            client.call("EXEC").unwrap().into_texts(),
-            ["OK"],
-            "{level}, {earlier:?}"
-        );
+        assert_eq!(client.call("EXEC").unwrap().into_texts(), ["OK"], "{earlier:?}");
         check(&mut client, "a restarted node");
     }
 }

@@ -1,12 +1,10 @@
 //! The keys that are in use outlast the others, and `OBJECT` reports their use.
 
 use std::ops::Range;
-use std::path::Path;
 
 use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
-use support::tools::{raftline, skip};
 use support::wait::{SOON, let_pass, wait_for};
 use support::workload::{put, put_eventually};
 
@@ -212,27 +210,5 @@ fn no_touch_leaves_the_idle_time_running_until_it_ends() {
             integer(&mut client, "OBJECT IDLETIME idle") >= seconds + 2,
             "{key}"
         );
-    }
-}
-
-mod with_binary {
-    use super::*;
-
-    #[test]
-    #[ignore = "slow"]
-    fn reads_on_an_older_release_outlast_restarts_of_the_other_nodes() {
-        let Some(releases) = std::env::var_os("RAFTLINE_RELEASES") else {
-            return skip("needs the released binaries; run .ci/release-checks upgrade");
-        };
-        let mut cluster = Cluster::builder(3)
-            .program(&Path::new(&releases).join("raftline-0.1.4"))
-            .start();
-        cluster.await_level(FeatureLevel::V5.0);
-        for id in [1, 2] {
-            cluster.terminate(id);
-            cluster.restart_as(id, &raftline());
-            cluster.whole();
-        }
-        assert_reads_outlast_restarts(&mut cluster, &[1, 2]);
     }
 }

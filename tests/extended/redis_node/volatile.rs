@@ -115,9 +115,6 @@ fn assert_durable_after(change: impl Fn(&mut Server)) {
     for is_corrupted_at_once in [false, true] {
         let mut server = unsynced("");
         let program = server.program.clone();
-        server
-            .variables
-            .push(("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL", "5".into()));
         put(&mut server.start(), "SET k v");
         assert!(!syncs(&mut server.start()));
         change(&mut server);

@@ -212,19 +212,26 @@ fn changed_directives_make_no_more_keys_of_a_stored_cache_evictable() {
 
 #[test]
 fn a_configured_cache_keeps_no_removed_policy_for_other_databases() {
-    for level in ["7", "8"] {
-        let mut volume = Volume::new(flags(
-            "--maxmemory 3mb --maxmemory-policy allkeys-lru --cache-databases 1",
-        ));
-        volume.variables = vec![("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL", level.into())];
-        let mut node = volume.start(&raftline());
-        let set = r#"CONFIG SET cache-databases "" maxmemory-policy allkeys-lru"#;
-        assert_eq!(node.run(set), Reply::ok());
-        drop(node);
-        volume.flags = flags("--maxmemory 3mb --cache-databases 1");
-        let policy = volume.start(&raftline()).setting("maxmemory-policy");
-        assert_eq!(policy, "noeviction", "level {level}");
-    }
+    let mut volume = Volume::new(flags(
+        "--maxmemory 3mb --maxmemory-policy allkeys-lru --cache-databases 1",
+    ));
+    let mut node = volume.start(&raftline());
+    let set = r#"CONFIG SET cache-databases "" maxmemory-policy allkeys-lru"#;
+    assert_eq!(node.run(set), Reply::ok());
+    drop(node);
+    volume.flags = flags("--maxmemory 3mb --cache-databases 1");
+    assert_eq!(
+        volume.start(&raftline()).setting("maxmemory-policy"),
+        "noeviction"
+    );
+}
+
+#[test]
+fn a_feature_level_below_the_floor_is_rejected_before_any_file_is_written() {
+    let mut volume = Volume::new(&[]);
+    volume.variables = vec![("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL", "7".into())];
+    super::volume::assert_exits(&volume, "remove the key");
+    assert!(!volume.path("raftline").exists());
 }
 
 #[test]

@@ -212,9 +212,9 @@ fn a_failed_check_leaves_the_old_shard_serving() {
         ("name = \"test\"", "name = \"other\"", "1m", "has cluster.name"),
         (
             "[cluster]",
-            "[cluster]\nmax_feature_level = 4",
+            "[cluster]\nmax_feature_level = 8",
             "1m",
-            "allows only feature level 4",
+            "allows only feature level 8",
         ),
         ("seeds =", "# seeds =", "1s", "has reached no shard"),
         (
@@ -254,15 +254,6 @@ fn a_failed_check_leaves_the_old_shard_serving() {
     put_eventually(&mut shards[0].client(1), "SET {b}2 last");
     expect(&arguments(&shards, 1, &[low, high], ""), 0, COMPLETE);
     assert_eq!(shards[low].call(1, "GET {b}2"), Reply::text("last"));
-}
-
-#[test]
-fn an_old_shard_below_level_5_is_not_fenced() {
-    let builder = Cluster::builder(1).set("cluster", "max_feature_level = 4");
-    let mut shards = builder.start_shards(1);
-    let parts = ["0-8191", "8192-16383"].map(|slots| shards.add_waiting(slots));
-    expect(&arguments(&shards, 0, &parts, ""), 1, "a split needs level 5");
-    put_eventually(&mut shards[0].client(1), "SET a written");
 }
 
 #[test]

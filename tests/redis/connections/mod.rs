@@ -47,36 +47,13 @@ fn two_thousand_further_scenarios_show_no_difference() {
     assert_no_difference((300..2302).filter(|seed| ![1114, 1987].contains(seed)));
 }
 
-/// Tests the comparison itself. At level 5, an element stays in its key until the waiter's node has accepted it.
-#[test]
-#[ignore = "slow"]
-fn the_differences_of_level_5_are_found() {
-    let Some(systems) = Systems::start(FeatureLevel::V5) else {
-        return;
-    };
-    let mut missing = vec![Subject::Wakeup, Subject::Ttl, Subject::Reply, Subject::Delivery];
-    for scenario in (0..2000).map(|seed| Scenario::generate(seed, FeatureLevel::V5)) {
-        if let Some(difference) = systems
-            .compare(&scenario)
-            .filter(|found| missing.contains(&found.subject))
-        {
-            missing.retain(|subject| *subject != difference.subject);
-            println!("{}", systems.shrink(scenario, difference).transcript);
-        }
-        if missing.is_empty() {
-            return;
-        }
-    }
-    panic!("found no difference in {missing:?}");
-}
-
 fn assert_no_difference(seeds: impl Iterator<Item = u64>) {
     let level = FeatureLevel(number("LEVEL", FeatureLevel::LATEST.0.into()) as u32);
     let Some(systems) = Systems::start(level) else {
         return;
     };
     let differences = seeds.filter_map(|seed| {
-        let scenario = Scenario::generate(seed, level);
+        let scenario = Scenario::generate(seed);
         let difference = systems.compare(&scenario)?;
         Some(systems.shrink(scenario, difference).transcript)
     });
@@ -118,9 +95,7 @@ impl Systems {
             .set("cluster", &format!("max_feature_level = {level}"))
             .start();
         cluster.await_level(level.0);
-        let proxy = (level >= FeatureLevel::V8)
-            .then(|| proxy_if_requested(&cluster))
-            .flatten();
+        let proxy = proxy_if_requested(&cluster);
         let systems = Systems {
             redis,
             cluster,

@@ -1,7 +1,5 @@
 //! Generates scenarios, and the smaller variants that shrinking tries.
 
-use raftline::kv::FeatureLevel;
-
 use crate::family::{Args, Templates};
 
 /// The connections that send commands. The first never blocks, so a scenario can always continue.
@@ -9,7 +7,7 @@ pub const CLIENTS: usize = 6;
 
 pub const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// The TTLs that scenarios set, in seconds. The first is short enough for feature level 5 to extend it.
+/// The TTLs that scenarios set, in seconds.
 pub const TTLS: [u64; 3] = [4, 10, 1000];
 
 const PLACEHOLDERS: &[(&str, &str)] = &[
@@ -153,11 +151,10 @@ impl Unit {
 }
 
 impl Scenario {
-    /// Below level 6, a waiter treats a key of another type differently from Redis, so all keys then have one type.
-    pub fn generate(seed: u64, level: FeatureLevel) -> Scenario {
+    pub fn generate(seed: u64) -> Scenario {
         let mut templates = Templates::new(seed, PLACEHOLDERS);
         // Lists have the most commands. One scenario in five mixes the types on the same keys.
-        let kind = templates.rng.below(if level >= FeatureLevel::V6 { 5 } else { 4 });
+        let kind = templates.rng.below(5);
         let queues = &QUEUES[[0..1, 0..1, 1..2, 2..3, 0..3][kind as usize].clone()];
         let setup = queues[0].setup.split_terminator(';');
         let units = setup
