@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use raftline::client::{PasswordHash, Rule, User};
-use raftline::config::{Config, ConfigError, LogFormat, Member, Settings};
+use raftline::client::{PasswordHash, Rule};
+use raftline::config::{Config, ConfigError, LogFormat, Member};
 use raftline::kv::FeatureLevel;
 use raftline::raft::NodeId;
 use support::environment::NO_DATA;
@@ -39,8 +39,8 @@ fn isolated(text: &str, variables: impl IntoIterator<Item = (String, String)>) -
 fn settings(
     text: &str,
     variables: impl IntoIterator<Item = (String, String)>,
-) -> Result<Settings, ConfigError> {
-    Settings::parse("c.toml", text, isolated(text, variables))
+) -> Result<Config, ConfigError> {
+    Config::parse("c.toml", text, isolated(text, variables))
 }
 
 fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, String> {
@@ -308,8 +308,8 @@ fn a_priority_is_bounded_and_needs_a_restart() {
 fn the_feature_level_can_be_pinned_until_a_restart() {
     let unpinned = settings(GOOD, []).unwrap();
     let pinned = settings(&format!("{GOOD}max_feature_level = 8"), []).unwrap();
-    assert_eq!(unpinned, Settings::from(pinned.config.clone()));
-    assert_eq!(pinned.extensions.max_feature_level, Some(8));
+    assert_eq!(unpinned.cluster.max_feature_level, None);
+    assert_eq!(pinned.cluster.max_feature_level, Some(8));
     assert_eq!(pinned.needs_restart(&unpinned), ["cluster.max_feature_level"]);
     let variable = [("RAFTLINE_CLUSTER__MAX_FEATURE_LEVEL".into(), "8".into())];
     assert_eq!(settings(GOOD, variable), Ok(pinned));
@@ -671,28 +671,26 @@ fn users_are_read() {
     let users = |list: &str| {
         parse(&format!("{GOOD}[auth]\nusers = [\n{list}]"), &[])
             .unwrap()
+            .auth
             .users
     };
     let one = format!("{{ name = \"app\", password_hash = \"{SECRET}\" }},\n");
-    let app = User {
-        name: "app".into(),
-        password: PasswordHash::of(b"secret"),
-        keys: vec![],
-        commands: vec![],
-    };
-    assert_eq!(users(&one), Some(vec![app.clone()]));
+    let [app] = users(&one).unwrap().try_into().unwrap();
+    assert_eq!((&*app.name, app.password), ("app", PasswordHash::of(b"secret")));
+    assert!(app.keys.is_empty() && app.commands.is_empty());
     let more = one.replace(" }", ", keys = [\"a/*\"], commands = [\"+read\", \"-get\"] }");
-    let rules = ["+read", "-get"].map(|rule| Rule::parse(rule).unwrap());
-    let app = User {
-        keys: vec!["a/*".into()],
-        commands: rules.into(),
-        ..app
-    };
-    assert_eq!(users(&more), Some(vec![app]));
-    assert_eq!(parse(GOOD, &[]).unwrap().users, None);
+    let mut expected = app;
+    expected.keys = vec!["a/*".into()];
+    expected.commands = ["+read", "-get"].map(|rule| Rule::parse(rule).unwrap()).into();
+    assert_eq!(users(&more), Some(vec![expected]));
+    assert_eq!(parse(GOOD, &[]).unwrap().auth.users, None);
     let variable = [("RAFTLINE_AUTH__USERS", &*format!("[{}]", one.trim()))];
     assert_eq!(
-        parse(GOOD, &variable).unwrap().users.map(|users| users.len()),
+        parse(GOOD, &variable)
+            .unwrap()
+            .auth
+            .users
+            .map(|users| users.len()),
         Some(1)
     );
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::{Failure, say};
-use crate::config::Settings;
+use crate::config::Config;
 use crate::server::check_certificates;
 
 /// Arguments of `raftline check-config`.
@@ -19,21 +19,15 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (source, settings) = match &arguments.file {
-        Some(file) => (file.display().to_string(), Settings::load(file)),
-        None => ("environment".into(), Settings::from_environment("a FILE")),
+    let (source, config) = match &arguments.file {
+        Some(file) => (file.display().to_string(), Config::load(file)),
+        None => ("environment".into(), Config::from_environment("a FILE")),
     };
-    let settings = settings.map_err(Failure::usage)?;
-    settings.check_exposure().map_err(Failure::usage)?;
-    let config = &settings.config;
-    let certificate_warnings = check_certificates(config).map_err(Failure::usage)?;
+    let config = config.map_err(Failure::usage)?;
+    config.check_exposure().map_err(Failure::usage)?;
+    let certificate_warnings = check_certificates(&config).map_err(Failure::usage)?;
     say(format_args!("{source}: OK: {}", config.summary()));
-    for warning in config
-        .warnings()
-        .iter()
-        .chain(&settings.extensions.warnings)
-        .chain(&certificate_warnings)
-    {
+    for warning in config.warnings().iter().chain(&certificate_warnings) {
         say(format_args!("warning: {warning}"));
     }
     Ok(())

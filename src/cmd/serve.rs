@@ -14,7 +14,7 @@ use super::redis_server::any_redis_file;
 use super::{Failure, PORT};
 use crate::base::address::is_unspecified;
 use crate::base::platform;
-use crate::config::{ConfigError, LogFormat, Settings};
+use crate::config::{Config, ConfigError, LogFormat};
 use crate::logging::{Logging, print_error};
 use crate::node::NodeError;
 use crate::server::{self, ServerError, Startup};
@@ -60,17 +60,17 @@ pub(super) fn run(arguments: &Arguments, faults_from_stdin: bool) -> Result<(), 
         exit_with_parent(parent)?;
     }
     let file = arguments.config.as_deref();
-    let settings = match (file, &arguments.data_dir) {
-        (Some(file), _) => Settings::load(file),
+    let config = match (file, &arguments.data_dir) {
+        (Some(file), _) => Config::load(file),
         (None, Some(directory)) => without_file(arguments, directory),
-        (None, None) => Settings::from_environment("--config FILE or --data-dir DIR"),
+        (None, None) => Config::from_environment("--config FILE or --data-dir DIR"),
     };
-    let mut settings = settings.map_err(Failure::usage)?;
-    settings.check_exposure().map_err(Failure::usage)?;
-    settings.extensions.faults_from_stdin = faults_from_stdin;
-    let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
-    mention_redis_data(&settings.config.node.data_dir);
-    run_node(file, &settings, None, logging)
+    let mut config = config.map_err(Failure::usage)?;
+    config.check_exposure().map_err(Failure::usage)?;
+    config.launch.faults_from_stdin = faults_from_stdin;
+    let logging = Logging::start(&config.log).map_err(Failure::usage)?;
+    mention_redis_data(&config.node.data_dir);
+    run_node(file, &config, None, logging)
 }
 
 /// Warns if a new node is about to start empty beside Redis's files.
@@ -89,25 +89,25 @@ fn mention_redis_data(data_dir: &Path) {
 /// Runs a node until it stops, and reports why it failed.
 pub(super) fn run_node(
     file: Option<&Path>,
-    settings: &Settings,
+    config: &Config,
     startup: Option<Startup>,
     logging: Logging,
 ) -> Result<(), Failure> {
     // `redis-server` has consumed its standard input and hidden its arguments.
     let can_restart = startup.is_none();
-    let (code, text) = match server::run_from(file, settings, startup, &logging) {
+    let (code, text) = match server::run(file, config, startup, &logging) {
         Ok(()) => return Ok(()),
         Err(ServerError::Interrupted) => return Err(Failure::Interrupted),
         Err(ServerError::Node(NodeError::Rebuild))
-            if can_restart && is_contradicted(&settings.config.node.data_dir) =>
+            if can_restart && is_contradicted(&config.node.data_dir) =>
         {
             tracing::warn!("restarting, to keep the contradicted log and resync from the other nodes");
             drop(logging);
             return Err(restart().into());
         }
-        Err(error) => describe(error, settings),
+        Err(error) => describe(error, config),
     };
-    if settings.config.log.format != LogFormat::Text && tracing::enabled!(tracing::Level::ERROR) {
+    if config.log.format != LogFormat::Text && tracing::enabled!(tracing::Level::ERROR) {
         tracing::error!("{text}");
     } else {
         // Flushes the log, so that the error comes last.
@@ -128,8 +128,8 @@ fn restart() -> anyhow::Error {
     anyhow::Error::new(error).context("cannot restart this node; start it again")
 }
 
-/// The settings for `--data-dir`. Environment variables override them as they would a file.
-fn without_file(arguments: &Arguments, directory: &str) -> Result<Settings, ConfigError> {
+/// The configuration for `--data-dir`. Environment variables override it as they would a file.
+fn without_file(arguments: &Arguments, directory: &str) -> Result<Config, ConfigError> {
     let id = arguments.join.map(NonZeroU64::get);
     let id = id.or_else(|| Some(owner(Path::new(directory))?.0)).unwrap_or(1);
     let base = format!(
@@ -139,14 +139,13 @@ fn without_file(arguments: &Arguments, directory: &str) -> Result<Settings, Conf
         arguments.port + 1
     );
     if arguments.join.is_none() && is_shared_configuration() {
-        return Settings::with_environment("--data-dir", &base);
+        return Config::with_environment("--data-dir", &base);
     }
     let base = format!("node.id = {id}\n{base}");
-    let parse =
-        |cluster: &str| Settings::with_environment("--data-dir", &format!("{base}\ncluster.{cluster}"));
+    let parse = |cluster: &str| Config::with_environment("--data-dir", &format!("{base}\ncluster.{cluster}"));
     let joining = parse("join = true")?;
     // A member list from the environment means the same as in a file, on every start.
-    if arguments.join.is_none() && !joining.config.cluster.members.is_empty() {
+    if arguments.join.is_none() && !joining.cluster.members.is_empty() {
         return parse("join = false");
     }
     // A node that was started with --join must not found a cluster if it restarts before it is added.
@@ -157,7 +156,7 @@ fn without_file(arguments: &Arguments, directory: &str) -> Result<Settings, Conf
         Some((_, port)) if is_unspecified(address) => format!("127.0.0.1:{port}"),
         _ => address.into(),
     };
-    let (id, listen) = (joining.config.node.id, &joining.config.listen);
+    let (id, listen) = (joining.node.id, &joining.listen);
     let (peer, client) = (advertised(&listen.peer), advertised(&listen.client));
     parse(&format!(
         "members = [{{ id = {id}, peer = '{peer}', client = '{client}' }}]"
@@ -175,8 +174,8 @@ fn is_shared_configuration() -> bool {
 }
 
 /// The exit code and the message for a fatal error. The systemd unit does not restart a node that exits with 2.
-fn describe(error: ServerError, settings: &Settings) -> (u8, String) {
-    let data_dir = &settings.config.node.data_dir;
+fn describe(error: ServerError, config: &Config) -> (u8, String) {
+    let data_dir = &config.node.data_dir;
     let permanent = if Systemd::from_environment().is_present() {
         2
     } else {
@@ -218,7 +217,7 @@ fn describe(error: ServerError, settings: &Settings) -> (u8, String) {
     };
     let hint = hint.map_or(String::new(), |hint| format!("; {hint}"));
     let text = format!("{:#}{hint}", anyhow::Error::new(error));
-    if needs_last_save && settings.extensions.persistence.is_some() {
+    if needs_last_save && config.launch.persistence.is_some() {
         let remedy = server::redis_files::archive_remedy(data_dir);
         return (code, format!("cannot open {directory}. {remedy}. {text}"));
     }

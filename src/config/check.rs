@@ -7,25 +7,25 @@ use crate::base::units;
 use crate::net;
 
 use super::source::Source;
-use super::{Config, Extensions, Member};
+use super::{Config, Member};
 
 /// The maximum length of `cluster.members`.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Reports keys that are valid on their own but conflict with each other.
-pub(super) fn config(source: &mut Source, config: &Config, extensions: &Extensions) {
+pub(super) fn config(source: &mut Source, config: &Config) {
     timers(source, config);
     listeners(source, config);
     // Errors about members would mislead if some of them could not be read.
     if !source.has_problems() {
         if !config.cluster.ignores_members {
             members(source, config);
-            membership(source, config, &config.cluster.members, extensions.auto_join);
+            membership(source, config, &config.cluster.members, config.cluster.auto_join);
         }
-        if extensions.auto_join {
-            auto_join(source, config, extensions);
+        if config.cluster.auto_join {
+            auto_join(source, config);
         }
-        if extensions.awaits_split && extensions.slots.is_none() {
+        if config.shard.await_split && config.shard.slots.is_none() {
             source.reject_key(
                 "shard.await_split",
                 "true",
@@ -36,12 +36,12 @@ pub(super) fn config(source: &mut Source, config: &Config, extensions: &Extensio
     }
 }
 
-fn auto_join(source: &mut Source, config: &Config, extensions: &Extensions) {
-    if config.tls.peer.is_none() && extensions.join_secret.is_none() {
+fn auto_join(source: &mut Source, config: &Config) {
+    if config.tls.peer.is_none() && config.cluster.secret_file.is_none() {
         let expected = "tls.peer or cluster.secret_file as well, to authenticate the nodes that join";
         source.reject_key("cluster.auto_join", "true", expected);
     }
-    if config.own_member().is_some() || extensions.own_member.is_some() {
+    if config.advertised_member().is_some() {
         return;
     }
     for (key, address) in [

@@ -2,23 +2,21 @@
 
 use std::net::{IpAddr, ToSocketAddrs};
 
-use super::{Config, ConfigError, Extensions, Settings};
+use super::{Config, ConfigError};
 use crate::base::address::split_address;
 
-impl Settings {
+impl Config {
     /// Rejects each port beyond loopback that has neither a credential nor its `allow_` key. Resolves host names.
     pub(crate) fn check_exposure(&self) -> Result<(), ConfigError> {
-        self.check_exposure_of(&self.config)
+        self.check_exposure_of(self)
     }
 
-    /// Like [`Settings::check_exposure`], for a node that has started with `running`. A reload changes neither its
+    /// Like [`Config::check_exposure`], for a node that has started with `running`. A reload changes neither its
     /// client port, nor whether that uses TLS.
     pub(crate) fn check_exposure_of(&self, running: &Config) -> Result<(), ConfigError> {
-        let (config, extensions) = (&self.config, &self.extensions);
         let mut problems = Vec::new();
-        let open = [config, running].into_iter().find(|started| {
-            !admits_remote_clients(config, extensions, started.tls.client.is_some())
-                && is_exposed(&started.listen.client)
+        let open = [self, running].into_iter().find(|started| {
+            !admits_remote_clients(self, started.tls.client.is_some()) && is_exposed(&started.listen.client)
         });
         if let Some(started) = open {
             problems.push(format!(
@@ -28,12 +26,12 @@ impl Settings {
                 started.listen.client
             ));
         }
-        if !admits_remote_peers(config, extensions) && is_exposed(&config.listen.peer) {
+        if !admits_remote_peers(self) && is_exposed(&self.listen.peer) {
             problems.push(format!(
                 "listen.peer: {} is not a loopback address, and peers need no credential, so any host could act as a \
                  member. Give all nodes the same cluster.secret_file (from `openssl rand -hex 32`) or tls.peer, listen \
                  on 127.0.0.1, or set listen.allow_plaintext_peers = true if this is intended",
-                config.listen.peer
+                self.listen.peer
             ));
         }
         match problems.is_empty() {
@@ -44,14 +42,14 @@ impl Settings {
 }
 
 /// Whether clients need a login or a certificate, or the operator has waived that.
-pub(super) fn admits_remote_clients(config: &Config, extensions: &Extensions, uses_tls: bool) -> bool {
+pub(super) fn admits_remote_clients(config: &Config, uses_tls: bool) -> bool {
     let needs_certificate = uses_tls && config.tls.client.as_ref().is_some_and(|files| files.ca.is_some());
-    config.users.is_some() || needs_certificate || extensions.allow_unauthenticated_clients
+    config.auth.users.is_some() || needs_certificate || config.listen.allow_unauthenticated_clients
 }
 
 /// Whether peers need a secret or a certificate, or the operator has waived that.
-pub(super) fn admits_remote_peers(config: &Config, extensions: &Extensions) -> bool {
-    config.tls.peer.is_some() || extensions.peer_secret.is_some() || extensions.allow_plaintext_peers
+pub(super) fn admits_remote_peers(config: &Config) -> bool {
+    config.tls.peer.is_some() || config.launch.peer_secret.is_some() || config.listen.allow_plaintext_peers
 }
 
 /// The address on which a node with this member address can listen, if that is loopback on every machine. A host name
@@ -81,13 +79,13 @@ mod tests {
     const AUTH: &str = "[auth]\nusers = [{ name = 'a', password_hash = \
                         '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }]";
 
-    fn settings(host: &str, listen: &str) -> Settings {
+    fn settings(host: &str, listen: &str) -> Config {
         let text = format!(
             "node = {{ id = 1, data_dir = '/nonexistent' }}
              cluster.members = [{{ id = 1, peer = '{host}:7239', client = '{host}:7238' }}]
              [listen]\n{listen}"
         );
-        Settings::parse("c.toml", &text, []).unwrap()
+        Config::parse("c.toml", &text, []).unwrap()
     }
 
     /// The keys that the problems are about.
@@ -126,10 +124,10 @@ mod tests {
                 ["127.0.0.1:7238", "0.0.0.0:7239"],
             ),
         ] {
-            let settings = settings(host, listen);
-            let found = &settings.config.listen;
+            let config = settings(host, listen);
+            let found = &config.listen;
             assert_eq!([&found.client, &found.peer], expected, "{host} {listen}");
-            settings.check_exposure().unwrap();
+            config.check_exposure().unwrap();
         }
         let named = settings("127.0.0.1", "client = '0.0.0.0:7238'");
         assert_eq!(keys(named.check_exposure()), ["listen.client"]);
@@ -138,7 +136,7 @@ mod tests {
     #[test]
     fn a_reload_is_also_judged_by_the_port_that_the_node_started_with() {
         let (started, edited) = (settings("127.0.0.1", AUTH), settings("127.0.0.1", ""));
-        assert_eq!(keys(edited.check_exposure_of(&started.config)), ["listen.client"]);
-        started.check_exposure_of(&edited.config).unwrap();
+        assert_eq!(keys(edited.check_exposure_of(&started)), ["listen.client"]);
+        started.check_exposure_of(&edited).unwrap();
     }
 }

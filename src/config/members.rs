@@ -117,21 +117,21 @@ fn continued(members: &[Member], name: &str) -> Option<Member> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Settings;
+    use crate::config::Config;
 
-    fn settings(members: &str, others: &[(&str, &str)]) -> Result<Settings, String> {
+    fn settings(members: &str, others: &[(&str, &str)]) -> Result<Config, String> {
         let variables = [("CLUSTER__MEMBERS", members), ("NODE__DATA_DIR", "/nonexistent")];
         let variables = variables.iter().chain(others);
         let variables = variables.map(|(name, value)| (format!("RAFTLINE_{name}"), value.to_string()));
-        Settings::parse("c.toml", "", variables).map_err(|error| error.to_string())
+        Config::parse("c.toml", "", variables).map_err(|error| error.to_string())
     }
 
     /// The ID and addresses that a joining or listed node arrives at.
     fn own(members: &str, others: &[(&str, &str)]) -> String {
         let joining = [others, &[("CLUSTER__JOIN", "true")]].concat();
         match settings(members, others).or_else(|_| settings(members, &joining)) {
-            Ok(Settings { config, extensions }) => {
-                let own = config.own_member().or(extensions.own_member.as_ref()).unwrap();
+            Ok(config) => {
+                let own = config.advertised_member().unwrap();
                 assert_eq!(own.id, config.node.id);
                 format!("{} {} {}", own.id, own.peer, own.client)
             }

@@ -26,13 +26,12 @@ pub(super) use self::auth::UserSources;
 use self::auth::auth;
 pub(crate) use self::auth::is_user_name;
 use super::exposure::{admits_remote_clients, admits_remote_peers, local_listener};
-use super::extensions::{LEASE_DISTANCE, REQUEST_TIMEOUT};
 use super::members::{self, Ports};
 use super::secret::read_file;
 use super::source::{Item, Source, Table};
 use super::{
-    Cluster, Config, Extensions, Identity, Limits, Listen, Log, LogFormat, Member, REQUEST_MAX_BYTES, Raft,
-    Storage, Tls,
+    Cluster, Config, Identity, Launch, Limits, Listen, Log, LogFormat, Member, REQUEST_MAX_BYTES, Raft,
+    Redis, Shard, Storage, Tls,
 };
 
 /// Every section, for the message about an unknown one.
@@ -50,19 +49,25 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Reads the whole configuration; returns `None` if a required key is missing or invalid.
-pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option<Config> {
+pub(super) fn config(source: &mut Source) -> Option<Config> {
     let mut table = source.section(
         "node",
         &["id", "name", "advertise", "data_dir", "priority", "stop_delay"],
     );
-    extensions.priority = count(source, &mut table, "priority", 0..=1000, 0) as u32;
-    extensions.stop_delay = span_or_auto(source, &mut table, "stop_delay", Duration::ZERO..=10 * MINUTE);
+    let priority = count(source, &mut table, "priority", 0..=1000, 0) as u32;
+    let stop_delay = span_or_auto(source, &mut table, "stop_delay", Duration::ZERO..=10 * MINUTE);
     let data_dir = data_dir(source, &mut table);
-    let listen = listen(source, extensions);
+    let listen = listen(source);
     let ports = Ports::of(&listen);
-    let cluster = cluster(source, extensions, is_inhabited(&data_dir), ports);
-    let id = identity(source, &mut table, &cluster, ports, extensions);
-    let node = id.map(|id| Identity { id, data_dir });
+    let mut value_warnings = Vec::new();
+    let mut cluster = cluster(source, is_inhabited(&data_dir), ports, &mut value_warnings);
+    let id = identity(source, &mut table, &mut cluster, ports);
+    let node = id.map(|id| Identity {
+        id,
+        data_dir,
+        priority,
+        stop_delay,
+    });
     if let Some(node) = &node
         && let Some(owner) = owner(&node.data_dir).filter(|owner| *owner != node.id)
     {
@@ -70,54 +75,45 @@ pub(super) fn config(source: &mut Source, extensions: &mut Extensions) -> Option
         let expected = format!("{owner}, to which {dir} belongs: correct node.id or node.data_dir");
         source.reject_key("node.id", &node.id.to_string(), &expected);
     }
-    shard(source, extensions);
-    let raft = raft(source, extensions);
-    let storage = storage(source, extensions);
-    let limits = limits(source, extensions);
-    extensions.redis_mode = redis_mode(source);
-    if let Some(node) = &node
-        && extensions.redis_mode == RedisMode::Standalone
-        && node.id.0 > STANDALONE_NODE_ID_MAX
-    {
-        let expected =
-            format!("at most {STANDALONE_NODE_ID_MAX} in standalone mode, where client IDs contain it");
-        source.reject_key("node.id", &node.id.to_string(), &expected);
-    }
-    if extensions.redis_mode == RedisMode::Sentinel && extensions.slots.is_some() {
-        source.reject_key(
-            "redis.mode",
-            "\"sentinel\"",
-            "another mode, because a shard needs Cluster clients",
-        );
-    }
+    let shard = shard(source);
+    let raft = raft(source);
+    let storage = storage(source);
+    let limits = limits(source);
+    let redis = redis(source, node.as_ref(), &shard);
     let log = log(source);
-    let users = auth(source, extensions);
+    let auth = auth(source, &mut value_warnings);
     let tls = tls(source);
     source.reject_unknown(SECTIONS);
-    if tls.peer.is_none() {
-        extensions.peer_secret.clone_from(&extensions.join_secret);
-        extensions.stores_peer_secret = extensions.join_secret.is_some();
-    }
+    let peer_secret = cluster.secret_file.clone().filter(|_| tls.peer.is_none());
+    let launch = Launch {
+        stores_peer_secret: peer_secret.is_some(),
+        peer_secret,
+        ..Launch::default()
+    };
     Some(Config {
         node: node?,
+        shard,
+        redis,
+        launch,
+        value_warnings,
         listen,
         cluster,
         raft,
         storage,
         limits,
-        users,
+        auth,
         tls,
         log,
     })
 }
 
 /// Moves a default listener to loopback if nothing protects its port, and the node's own address is on loopback.
-pub(super) fn confine_listeners(source: &Source, config: &mut Config, extensions: &Extensions) {
-    let Some(own) = config.own_member().or(extensions.own_member.as_ref()).cloned() else {
+pub(super) fn confine_listeners(source: &Source, config: &mut Config) {
+    let Some(own) = config.advertised_member().cloned() else {
         return;
     };
-    let admits_clients = admits_remote_clients(config, extensions, true);
-    let admits_peers = admits_remote_peers(config, extensions);
+    let admits_clients = admits_remote_clients(config, true);
+    let admits_peers = admits_remote_peers(config);
     for (key, admits, member, listener) in [
         (
             "listen.client",
@@ -144,13 +140,7 @@ fn data_dir(source: &mut Source, table: &mut Table) -> PathBuf {
 }
 
 /// Returns this node's ID, and records its addresses if `cluster.members` does not list it.
-fn identity(
-    source: &mut Source,
-    table: &mut Table,
-    cluster: &Cluster,
-    ports: Ports,
-    extensions: &mut Extensions,
-) -> Option<NodeId> {
+fn identity(source: &mut Source, table: &mut Table, cluster: &mut Cluster, ports: Ports) -> Option<NodeId> {
     const ID: &str = "a whole number above 0";
     let name = source.read(table, "name", "a host name", string_if(|name| !name.is_empty()));
     let name = name.unwrap_or_else(host_name);
@@ -177,12 +167,12 @@ fn identity(
             .ok()
             .filter(|member| member.id == id || !is_listed(member.id));
         let advertised = advertise.and_then(|address| members::at_address(id, &address, ports));
-        extensions.own_member = advertised.or(named.map(|member| Member { id, ..member }));
+        cluster.unlisted_member = advertised.or(named.map(|member| Member { id, ..member }));
     }
     Some(id)
 }
 
-fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
+fn listen(source: &mut Source) -> Listen {
     const EXPECTED: &str = "\"HOST:PORT\" to listen on, such as \"0.0.0.0:7238\" or \"[::]:7238\"";
     let known = [
         "client",
@@ -194,9 +184,8 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
         "allow_plaintext_peers",
     ];
     let mut table = source.section("listen", &known);
-    extensions.allow_unauthenticated_clients =
-        flag(source, &mut table, "allow_unauthenticated_clients", false);
-    extensions.allow_plaintext_peers = flag(source, &mut table, "allow_plaintext_peers", false);
+    let allow_unauthenticated_clients = flag(source, &mut table, "allow_unauthenticated_clients", false);
+    let allow_plaintext_peers = flag(source, &mut table, "allow_plaintext_peers", false);
     let mode = source.read(
         &mut table,
         "unix_socket_mode",
@@ -209,7 +198,7 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
         "a file path",
         string_if(|path| !path.is_empty()),
     );
-    extensions.unix_socket = path.map(|path| SocketFile {
+    let unix_socket = path.map(|path| SocketFile {
         path: path.into(),
         mode: mode.or(Some(0o600)),
         group: None,
@@ -219,10 +208,13 @@ fn listen(source: &mut Source, extensions: &mut Extensions) -> Listen {
         client: read("client").unwrap_or_else(|| "0.0.0.0:7238".into()),
         peer: read("peer").unwrap_or_else(|| "0.0.0.0:7239".into()),
         admin: read("admin"),
+        unix_socket,
+        allow_unauthenticated_clients,
+        allow_plaintext_peers,
     }
 }
 
-fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, ports: Ports) -> Cluster {
+fn cluster(source: &mut Source, has_state: bool, ports: Ports, warnings: &mut Vec<String>) -> Cluster {
     const NAME: &str = "a name of 1 to 64 letters, digits, '.', '_' or '-'";
     let known = [
         "name",
@@ -237,21 +229,28 @@ fn cluster(source: &mut Source, extensions: &mut Extensions, has_state: bool, po
         "cache_databases",
     ];
     let mut table = source.section("cluster", &known);
-    extensions.max_feature_level = max_feature_level(source, &mut table);
-    extensions.delivery = delivery(source, &mut table, &mut extensions.warnings);
-    extensions.cache_databases = cache_databases(source, &mut table);
+    let max_feature_level = max_feature_level(source, &mut table);
+    let delivery = delivery(source, &mut table, warnings);
+    let cache_databases = cache_databases(source, &mut table);
     let name = source.read(&mut table, "name", NAME, string_if(is_name));
     let join = flag(source, &mut table, "join", false);
-    extensions.auto_join = flag(source, &mut table, "auto_join", false) && !join;
-    extensions.founds_unanimously = flag(source, &mut table, "found_unanimously", false);
-    extensions.join_secret = join_secret(source, &mut table);
-    let ignores_members = !extensions.auto_join && (join || has_state);
+    let auto_join = flag(source, &mut table, "auto_join", false) && !join;
+    let found_unanimously = flag(source, &mut table, "found_unanimously", false);
+    let secret_file = join_secret(source, &mut table);
+    let ignores_members = !auto_join && (join || has_state);
     let members = members(source, &mut table, ignores_members, ports);
     Cluster {
         name: name.unwrap_or_else(|| "raftline".into()),
         join,
         ignores_members,
         members,
+        unlisted_member: None,
+        max_feature_level,
+        delivery,
+        cache_databases,
+        auto_join,
+        found_unanimously,
+        secret_file,
     }
 }
 
@@ -387,7 +386,7 @@ fn member(source: &mut Source, item: &Item, position: u64, ports: Ports) -> Opti
     })
 }
 
-fn raft(source: &mut Source, extensions: &mut Extensions) -> Raft {
+fn raft(source: &mut Source) -> Raft {
     let mut table = source.section(
         "raft",
         &[
@@ -409,9 +408,8 @@ fn raft(source: &mut Source, extensions: &mut Extensions) -> Raft {
         item.number().filter(|drift| (0.0..1.0).contains(drift))
     });
     let ms = Duration::from_millis;
-    let distance = span(source, table, "max_lease_distance", ms(0)..=HOUR, LEASE_DISTANCE);
-    extensions.max_lease_distance = Some(distance).filter(|distance| *distance != LEASE_DISTANCE);
     Raft {
+        max_lease_distance: span(source, table, "max_lease_distance", ms(0)..=HOUR, ms(3)),
         heartbeat_interval: span(source, table, "heartbeat_interval", ms(1)..=10 * MINUTE, ms(50)),
         election_timeout: span(source, table, "election_timeout", ms(2)..=HOUR, ms(500)),
         max_inflight: count(source, table, "max_inflight", 1..=65_536, 256),
@@ -422,10 +420,7 @@ fn raft(source: &mut Source, extensions: &mut Extensions) -> Raft {
     }
 }
 
-/// The default of `storage.snapshot_log_bytes`.
-pub(super) const SNAPSHOT_LOG_BYTES: u64 = 256 * MIB;
-
-fn storage(source: &mut Source, extensions: &mut Extensions) -> Storage {
+fn storage(source: &mut Source) -> Storage {
     let known = [
         "fsync",
         "segment_size",
@@ -436,7 +431,7 @@ fn storage(source: &mut Source, extensions: &mut Extensions) -> Storage {
     ];
     let mut table = source.section("storage", &known);
     let table = &mut table;
-    extensions.fixed_snapshot_interval = flag(source, table, "fixed_snapshot_interval", false);
+    let fixed_snapshot_interval = flag(source, table, "fixed_snapshot_interval", false);
     let history = span(
         source,
         table,
@@ -444,55 +439,51 @@ fn storage(source: &mut Source, extensions: &mut Extensions) -> Storage {
         Duration::ZERO..=365 * DAY,
         HISTORY_DEFAULT,
     );
-    extensions.history = (history != HISTORY_DEFAULT).then_some(history);
     let log_bytes = source.take(table, "snapshot_log_bytes");
     let log_bytes = log_bytes.and_then(|item| size_in(source, &item, KIB..=SIZE_MAX));
-    extensions.is_log_size_set = log_bytes.is_some();
     Storage {
         fsync: flag(source, table, "fsync", true),
         segment_size: size(source, table, "segment_size", KIB..=4 * GIB, 64 * MIB),
-        snapshot_log_bytes: log_bytes.unwrap_or(SNAPSHOT_LOG_BYTES),
+        snapshot_log_bytes: log_bytes,
+        default_log_bytes: 256 * MIB,
+        fixed_snapshot_interval,
+        history: (history != HISTORY_DEFAULT).then_some(history),
         min_free_space: size(source, table, "min_free_space", 0..=SIZE_MAX, 256 * MIB),
     }
 }
 
-fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
-    let mut table = source.section(
-        "limits",
-        &[
-            "max_request",
-            "max_connections",
-            "client_threads",
-            "max_pending",
-            "max_memory",
-            "max_resident_memory",
-            "request_timeout",
-            "max_execution_time",
-            "once_window",
-            "idle_timeout",
-            "tcp_keepalive",
-            "run_abandoned_writes",
-        ],
-    );
+fn limits(source: &mut Source) -> Limits {
+    let known = [
+        "max_request",
+        "max_connections",
+        "client_threads",
+        "max_pending",
+        "max_memory",
+        "max_resident_memory",
+        "request_timeout",
+        "max_execution_time",
+        "once_window",
+        "idle_timeout",
+        "tcp_keepalive",
+        "run_abandoned_writes",
+    ];
+    let mut table = source.section("limits", &known);
     let table = &mut table;
     let ms = Duration::from_millis;
     let max_memory = size(source, table, "max_memory", 0..=SIZE_MAX, 0);
-    extensions.max_resident_memory = source
+    let max_resident_memory = source
         .take(table, "max_resident_memory")
         .filter(|item| item.string() != Some("auto"))
         .and_then(|item| size_or(source, &item, 0..=SIZE_MAX, "\"auto\" or "));
-    extensions.max_execution_time = span_or_auto(source, table, "max_execution_time", ms(10)..=HOUR);
+    let max_execution_time = span_or_auto(source, table, "max_execution_time", ms(10)..=HOUR);
     let request_timeout = span_or_auto(source, table, "request_timeout", ms(10)..=10 * MINUTE);
-    extensions.is_timeout_set = request_timeout == Some(REQUEST_TIMEOUT);
-    let keepalive = span(
+    let tcp_keepalive = span(
         source,
         table,
         "tcp_keepalive",
         Duration::ZERO..=KEEPALIVE_MAX,
         KEEPALIVE,
     );
-    extensions.tcp_keepalive = (keepalive != KEEPALIVE).then_some(keepalive);
-    extensions.runs_abandoned_writes = flag(source, table, "run_abandoned_writes", false);
     let idle_timeout = span(source, table, "idle_timeout", Duration::ZERO..=365 * DAY, ms(0));
     Limits {
         max_request: size(
@@ -506,22 +497,33 @@ fn limits(source: &mut Source, extensions: &mut Extensions) -> Limits {
         client_threads: count(source, table, "client_threads", 0..=64, 0),
         max_pending: count(source, table, "max_pending", 1..=1 << 24, 65_536),
         max_memory: (max_memory > 0).then_some(max_memory),
-        request_timeout: request_timeout.unwrap_or(REQUEST_TIMEOUT),
+        request_timeout,
+        max_execution_time,
+        max_resident_memory,
+        tcp_keepalive,
+        run_abandoned_writes: flag(source, table, "run_abandoned_writes", false),
         once_window: span(source, table, "once_window", ms(1)..=30 * DAY, HOUR),
         idle_timeout: (!idle_timeout.is_zero()).then_some(idle_timeout),
     }
 }
 
-fn shard(source: &mut Source, extensions: &mut Extensions) {
+fn shard(source: &mut Source) -> Shard {
     let mut table = source.section("shard", &["slots", "seeds", "await_split", "cluster_users"]);
-    extensions.slots = source.read(&mut table, "slots", SlotRange::SYNTAX, |item| {
-        SlotRange::parse(item.string()?)
-    });
-    extensions.awaits_split = flag(source, &mut table, "await_split", false);
-    extensions.cluster_users = cluster_users(source, &mut table);
-    let Some(item) = source.take(&mut table, "seeds") else {
-        return;
+    Shard {
+        slots: source.read(&mut table, "slots", SlotRange::SYNTAX, |item| {
+            SlotRange::parse(item.string()?)
+        }),
+        await_split: flag(source, &mut table, "await_split", false),
+        cluster_users: cluster_users(source, &mut table),
+        seeds: seeds(source, &mut table),
+    }
+}
+
+fn seeds(source: &mut Source, table: &mut Table) -> Vec<String> {
+    let Some(item) = source.take(table, "seeds") else {
+        return Vec::new();
     };
+    let mut addresses = Vec::new();
     let seeds = item
         .split_at_commas()
         .or_else(|| source.list(&item, "a list of peer addresses"));
@@ -530,10 +532,11 @@ fn shard(source: &mut Source, extensions: &mut Extensions) {
             .string()
             .filter(|text| is_address(text, 1) && !is_unspecified(text))
         {
-            Some(address) => extensions.shard_seeds.push(address.into()),
+            Some(address) => addresses.push(address.into()),
             None => source.reject(seed, "the peer address of a node, as HOST:PORT"),
         }
     }
+    addresses
 }
 
 fn cluster_users(source: &mut Source, table: &mut Table) -> Option<Vec<String>> {
@@ -553,11 +556,27 @@ fn cluster_users(source: &mut Source, table: &mut Table) -> Option<Vec<String>> 
     Some(names)
 }
 
-fn redis_mode(source: &mut Source) -> RedisMode {
+fn redis(source: &mut Source, node: Option<&Identity>, shard: &Shard) -> Redis {
     const MODES: &str = "\"auto\", \"cluster\", \"sentinel\" or \"standalone\"";
     let mut table = source.section("redis", &["mode"]);
     let mode = source.read(&mut table, "mode", MODES, |item| RedisMode::parse(item.string()?));
-    mode.unwrap_or_default()
+    let mode = mode.unwrap_or_default();
+    if let Some(node) = node
+        && mode == RedisMode::Standalone
+        && node.id.0 > STANDALONE_NODE_ID_MAX
+    {
+        let expected =
+            format!("at most {STANDALONE_NODE_ID_MAX} in standalone mode, where client IDs contain it");
+        source.reject_key("node.id", &node.id.to_string(), &expected);
+    }
+    if mode == RedisMode::Sentinel && shard.slots.is_some() {
+        source.reject_key(
+            "redis.mode",
+            "\"sentinel\"",
+            "another mode, because a shard needs Cluster clients",
+        );
+    }
+    Redis { mode }
 }
 
 fn log(source: &mut Source) -> Log {

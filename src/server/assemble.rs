@@ -16,7 +16,7 @@ use super::{Health, Parts, Running, Saver, ServerError, departure, files, memory
 use crate::base::address::is_unspecified;
 use crate::base::limits;
 use crate::client::{self, Service};
-use crate::config::{Config, Extensions, Member};
+use crate::config::{Config, Member};
 use crate::kv::SizeLimits;
 use crate::net::{Sockets, Tls};
 use crate::node::{self, MachineOptions, Node, NodeError, Pulse, ReadMode, RedisMode};
@@ -64,17 +64,17 @@ const RESERVE_MIN_BYTES: u64 = 2 * 1024 * 1024;
 /// Builds and connects the parts. The listeners are bound, but have accepted nothing yet. Every task spawned here ends
 /// when `parts.stop` is cancelled.
 pub(super) fn assemble(parts: Parts) -> Running {
-    let (config, extensions, tls, budget) = (parts.config, parts.extensions, parts.tls, parts.budget);
+    let (config, tls, budget) = (parts.config, parts.tls, parts.budget);
     let (clients, peer, stop) = (parts.clients, parts.peer, parts.stop);
     let (node, queue) = Node::channel(SUBMISSIONS_MAX);
     let service = service(&node, &config, &clients, budget.clients, tls.client.clone());
     files::grow_table(&peer, budget.clients);
-    configure(&service, &config, &extensions);
+    configure(&service, &config);
     let transport = Arc::new(OnceLock::new());
     resources::install(&node, &service, tls.clone());
     let metrics = metrics(&node, &service, &transport, &tls);
     let health = Health::install(&node, &config, tls.clone(), &service, &transport);
-    let withdrawal = withdrawal(&config, &service, &transport, extensions.stop_delay);
+    let withdrawal = withdrawal(&config, &service, &transport, config.node.stop_delay);
 
     let (stop_clients, stop_node) = (CancellationToken::new(), CancellationToken::new());
     let census = client::serve_census(Arc::clone(&service), config.node.id, stop_node.clone());
@@ -83,11 +83,11 @@ pub(super) fn assemble(parts: Parts) -> Running {
     let serving = client::serve_bounded(clients, shared, budget.rejected, shutdown);
     let opening = startup::begin(parts.startup.as_ref(), &service, stop_clients.clone());
     let clients = tokio::spawn(opening.then(|_| serving));
-    let options = node_options(&config, &extensions, parts.watchdog, tls.peer);
+    let options = node_options(&config, parts.watchdog, tls.peer);
     let loading = founding::announce_data(&peer, &options);
     let (dir, stopping) = (config.node.data_dir.clone(), stop_node.clone());
-    let link_shards = shard_linker(&node, &extensions, stop_node.clone());
-    let saver = Saver::new(&config, &extensions, &node, &service);
+    let link_shards = shard_linker(&node, &config, stop_node.clone());
+    let saver = Saver::new(&config, &node, &service);
     let saving = saver.clone();
     let started = move |made: Arc<Transport>| {
         saving.into_iter().for_each(Saver::start);
@@ -96,7 +96,7 @@ pub(super) fn assemble(parts: Parts) -> Running {
         made.limit_descriptors(budget.peers);
         link_shards(Arc::clone(transport.get_or_init(|| made)));
     };
-    let run_node = node_runner(&config, &extensions, &service, options, peer, started);
+    let run_node = node_runner(&config, &service, options, peer, started);
     let run = startup::run(parts.startup, service.clone(), queue, stop_node.clone(), run_node);
     // A separate task, because waking the future that the runtime blocks on costs an eventfd write and an epoll call,
     // even from its own thread.
@@ -117,17 +117,16 @@ pub(super) fn assemble(parts: Parts) -> Running {
 /// Returns the function that opens the data directory and runs the node.
 fn node_runner(
     config: &Config,
-    extensions: &Extensions,
     service: &Arc<Service>,
     options: node::Options,
     peer: TcpListener,
     started: impl FnOnce(Arc<Transport>) + Send + 'static,
 ) -> startup::NodeRunner {
-    let mut settings = node_settings(config, extensions);
+    let mut settings = node_settings(config);
     let watch = memory::watch_start(
         Arc::clone(service),
         config.node.data_dir.clone(),
-        extensions.max_resident_memory,
+        config.limits.max_resident_memory,
     );
     Box::new(move |queue, state, stop| {
         if state.is_none() {
@@ -141,28 +140,27 @@ fn node_runner(
 /// Returns the function that starts the contact with other shards.
 fn shard_linker(
     node: &Node,
-    extensions: &Extensions,
+    config: &Config,
     stop: CancellationToken,
 ) -> impl FnOnce(Arc<Transport>) + use<> {
     // On `redis-server`, the passwords can be all that protects the peer port.
-    let derived = (extensions.peer_secret.clone()).filter(|_| !extensions.allow_plaintext_peers);
-    let secret = extensions.join_secret.clone().or(derived);
-    let (node, seeds) = (node.clone(), extensions.shard_seeds.clone());
+    let derived = (config.launch.peer_secret.clone()).filter(|_| !config.listen.allow_plaintext_peers);
+    let secret = config.cluster.secret_file.clone().or(derived);
+    let (node, seeds) = (node.clone(), config.shard.seeds.clone());
     move |transport| {
         tokio::spawn(stop.run_until_cancelled_owned(node::link_shards(node, transport, seeds, secret)));
     }
 }
 
 /// Applies the settings that [`client::Options`] does not hold.
-fn configure(service: &Service, config: &Config, extensions: &Extensions) {
-    service.set_users_and_limits(config.users.clone(), &extensions.user_limits);
-    service.set_login_timeout(extensions.login_timeout());
-    service.set_keepalive(extensions.tcp_keepalive());
-    service.set_redis_mode(extensions.redis_mode);
-    if let Some(names) = &extensions.cluster_users {
+fn configure(service: &Service, config: &Config) {
+    service.set_login_timeout(config.auth.login_timeout);
+    service.set_keepalive(config.limits.tcp_keepalive);
+    service.set_redis_mode(config.redis.mode);
+    if let Some(names) = &config.shard.cluster_users {
         service.set_cluster_users(names.clone());
     }
-    extensions.directives.apply(service);
+    config.launch.directives.apply(service);
 }
 
 async fn end_clients<T>(listener: JoinHandle<T>, stop: CancellationToken) {
@@ -250,36 +248,31 @@ fn service(
         tcp_port: clients.address().map_or(0, |address| address.port()),
         max_pending: config.limits.max_pending,
         max_memory_bytes: config.limits.max_memory.unwrap_or(0),
-        request_timeout: config.limits.request_timeout,
+        request_timeout: config.limits.request_timeout(),
         fsync: config.storage.fsync,
-        users: config.users.clone(),
+        users: config.auth.users.clone(),
         ..client::Options::default()
     };
     Service::new(node.clone(), options)
 }
 
-fn node_options(
-    config: &Config,
-    extensions: &Extensions,
-    mut watchdog: Watchdog,
-    tls: Option<Tls>,
-) -> node::Options {
+fn node_options(config: &Config, mut watchdog: Watchdog, tls: Option<Tls>) -> node::Options {
     node::Options {
         machine: MachineOptions {
             cluster_name: config.cluster.name.clone(),
             cluster_id: None,
             incarnation: 0,
-            addresses: own_addresses(config, extensions),
-            request_timeout_ms: to_ms(config.limits.request_timeout),
-            snapshot_timeout_ms: SNAPSHOT_TIMEOUT_MS.max(to_ms(config.limits.request_timeout)),
+            addresses: own_addresses(config),
+            request_timeout_ms: to_ms(config.limits.request_timeout()),
+            snapshot_timeout_ms: SNAPSHOT_TIMEOUT_MS.max(to_ms(config.limits.request_timeout())),
             max_pending: config.limits.max_pending,
             max_memory_bytes: config.limits.max_memory.unwrap_or(0),
             min_free_space_bytes: config.storage.min_free_space.max(RESERVE_MIN_BYTES),
             fsync: config.storage.fsync,
-            snapshot_log_bytes: config.storage.snapshot_log_bytes,
+            snapshot_log_bytes: config.storage.snapshot_log_bytes(),
             apply_written_bytes: node::APPLY_WRITTEN_BYTES,
         },
-        raft: raft_options(config, extensions),
+        raft: raft_options(config),
         storage: storage::Options {
             dir: config.node.data_dir.clone(),
             node_id: config.node.id,
@@ -299,48 +292,49 @@ fn node_options(
     }
 }
 
-fn node_settings(config: &Config, extensions: &Extensions) -> node::Settings {
-    let execution_time = extensions.max_execution_time(config.limits.request_timeout);
+fn node_settings(config: &Config) -> node::Settings {
+    let execution_time = config.limits.max_execution_time();
     node::Settings {
-        max_feature_level: extensions.max_feature_level,
-        delivery: extensions.delivery.clone(),
-        faults_from_stdin: extensions.faults_from_stdin,
-        fixed_snapshot_interval: extensions.fixed_snapshot_interval,
-        scales_log: !extensions.is_log_size_set && !extensions.fixed_snapshot_interval,
-        bounds_cache_history: extensions.bounds_cache_history,
-        history: extensions.history,
-        redis_mode: match extensions.redis_mode {
-            RedisMode::Standalone if extensions.slots.is_some() => RedisMode::Auto,
+        max_feature_level: config.cluster.max_feature_level,
+        delivery: config.cluster.delivery.clone(),
+        faults_from_stdin: config.launch.faults_from_stdin,
+        fixed_snapshot_interval: config.storage.fixed_snapshot_interval,
+        scales_log: config.storage.snapshot_log_bytes.is_none() && !config.storage.fixed_snapshot_interval,
+        bounds_cache_history: config.launch.bounds_cache_history,
+        history: config.storage.history,
+        redis_mode: match config.redis.mode {
+            RedisMode::Standalone if config.shard.slots.is_some() => RedisMode::Auto,
             mode => mode,
         },
         lease_reads: config.raft.lease_reads,
-        renames_digest: extensions.directives.renames.digest(),
-        cache_databases: extensions.cache_databases,
-        delays_stop: extensions
+        renames_digest: config.launch.directives.renames.digest(),
+        cache_databases: config.cluster.cache_databases,
+        delays_stop: config
+            .node
             .stop_delay
-            .map_or(extensions.slots.is_some(), |delay| !delay.is_zero()),
-        auto_join: extensions.auto_join,
-        founds_unanimously: extensions.founds_unanimously && !extensions.auto_join,
-        join_secret: extensions.join_secret.clone(),
-        rejects_peers: extensions.rejects_peers,
-        is_volatile: extensions.is_volatile,
-        skips_feed_history: extensions.skips_feed_history,
-        peer_secret: extensions.peer_secret.clone(),
-        stores_peer_secret: extensions.stores_peer_secret,
-        has_redis_password: extensions.has_redis_password,
-        admits_unproven_peers: extensions.allow_plaintext_peers,
-        priority: extensions.priority,
-        slots: extensions.slots,
-        awaits_split: extensions.awaits_split,
-        runs_abandoned_writes: extensions.runs_abandoned_writes,
-        lease_distance_ms: Some(to_ms(extensions.max_lease_distance())),
+            .map_or(config.shard.slots.is_some(), |delay| !delay.is_zero()),
+        auto_join: config.cluster.auto_join,
+        founds_unanimously: config.cluster.found_unanimously && !config.cluster.auto_join,
+        join_secret: config.cluster.secret_file.clone(),
+        rejects_peers: config.launch.rejects_peers,
+        is_volatile: config.launch.is_volatile,
+        skips_feed_history: config.launch.skips_feed_history,
+        peer_secret: config.launch.peer_secret.clone(),
+        stores_peer_secret: config.launch.stores_peer_secret,
+        has_redis_password: config.launch.has_redis_password,
+        admits_unproven_peers: config.listen.allow_plaintext_peers,
+        priority: config.node.priority,
+        slots: config.shard.slots,
+        awaits_split: config.shard.await_split,
+        runs_abandoned_writes: config.limits.run_abandoned_writes,
+        lease_distance_ms: Some(to_ms(config.raft.max_lease_distance)),
         snapshot_state: None,
-        disk_wait_ms: to_ms(extensions.disk_wait(config.limits.request_timeout)),
+        disk_wait_ms: to_ms(config.limits.disk_wait()),
         execution_limits: Some((limits::EXECUTION_MAX_BYTES as u64, to_ms(execution_time))),
     }
 }
 
-fn raft_options(config: &Config, extensions: &Extensions) -> raft::Options {
+fn raft_options(config: &Config) -> raft::Options {
     let max_batch_bytes = to_usize(config.raft.max_batch_bytes);
     raft::Options {
         id: config.node.id,
@@ -360,15 +354,15 @@ fn raft_options(config: &Config, extensions: &Extensions) -> raft::Options {
         // Rounded up: the lease may be shorter than it must be, not longer.
         max_clock_drift_percent: (config.raft.max_clock_drift * 100.0).ceil() as u64,
         disk_stall_timeout_ms: to_ms(config.raft.disk_stall_timeout),
-        max_log_bytes: to_usize(config.storage.snapshot_log_bytes)
+        max_log_bytes: to_usize(config.storage.snapshot_log_bytes())
             .saturating_mul(4)
-            .max(LOG_LIMIT_MIN_BYTES.min(extensions.log_share_bytes.map_or(usize::MAX, to_usize))),
+            .max(LOG_LIMIT_MIN_BYTES.min(config.launch.log_share_bytes.map_or(usize::MAX, to_usize))),
     }
 }
 
 /// This node's addresses as far as the configuration knows them, for the suggested RAFT ADD command.
-fn own_addresses(config: &Config, extensions: &Extensions) -> Addresses {
-    if let Some(member) = config.own_member().or(extensions.own_member.as_ref()) {
+fn own_addresses(config: &Config) -> Addresses {
+    if let Some(member) = config.advertised_member() {
         return addresses(member);
     }
     let reached = |listen: &str| match listen.rsplit_once(':') {

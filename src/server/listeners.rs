@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tokio::net::TcpListener;
 
 use super::ServerError;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::net::unix::{SocketFile, UnixSocket};
 use crate::net::{self, ListenError, Sockets};
 
@@ -16,22 +16,23 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    pub(super) async fn bind(settings: &Settings) -> Result<Listeners, ServerError> {
-        let (listen, extensions) = (&settings.config.listen, &settings.extensions);
+    pub(super) async fn bind(config: &Config) -> Result<Listeners, ServerError> {
+        let listen = &config.listen;
         let clients = Sockets {
-            tcp: match extensions.persistence {
-                Some(_) => extensions
+            tcp: match config.launch.persistence {
+                Some(_) => config
+                    .launch
                     .client_addresses
                     .iter()
                     .map(bind_exactly)
                     .collect::<Result<_, _>>()?,
                 None => vec![announce("listen.client", net::listen(&listen.client).await)?],
             },
-            unix: extensions.unix_socket.as_ref().map(bind_unix).transpose()?,
-            plain_port: extensions.plain_port,
+            unix: config.listen.unix_socket.as_ref().map(bind_unix).transpose()?,
+            plain_port: config.launch.plain_port,
         };
         let (key, peer) = ("listen.peer", net::listen(&listen.peer).await);
-        let peer = match extensions.rejects_peers {
+        let peer = match config.launch.rejects_peers {
             true => peer.map_err(|error| ServerError::Listen { key, error })?,
             false => announce(key, peer)?,
         };

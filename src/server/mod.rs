@@ -54,7 +54,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, Metrics};
 use crate::client::Service;
-use crate::config::{Config, Extensions, Settings};
+use crate::config::Config;
 use crate::logging::Logging;
 use crate::net::{ListenError, Sockets, TlsError};
 use crate::node::{Node, NodeError};
@@ -107,7 +107,6 @@ pub enum ServerError {
 /// The inputs from which a node is assembled.
 struct Parts {
     config: Arc<Config>,
-    extensions: Extensions,
     clients: Sockets,
     peer: TcpListener,
     /// Cancelled to stop the node: transfer leadership, finish the requests in flight, sync and close.
@@ -132,30 +131,14 @@ struct Running {
     ended: Pin<Box<dyn Future<Output = Result<(), ServerError>>>>,
 }
 
-/// Runs a node until SIGTERM or SIGINT. `config_file` is read again at SIGHUP. The keys that [`Config`] does not
-/// hold are taken from `config_file` if it is valid, and otherwise have their defaults.
+/// Runs a node until SIGTERM or SIGINT. SIGHUP reads `config_file` again, or without one only the files of `[auth]` and
+/// `[tls]`.
 ///
 /// # Errors
 /// The node could not start, ended by itself, or did not stop in time.
-pub fn run(config_file: &Path, config: Config, logging: &Logging) -> Result<(), ServerError> {
-    let extensions = Settings::load(config_file)
-        .map(|settings| settings.extensions)
-        .unwrap_or_default();
-    run_with(config_file, &Settings { config, extensions }, logging)
-}
-
-/// Like [`run`], but takes the complete configuration.
-///
-/// # Errors
-/// The same as [`run`].
-pub fn run_with(config_file: &Path, settings: &Settings, logging: &Logging) -> Result<(), ServerError> {
-    run_from(Some(config_file), settings, None, logging)
-}
-
-/// Like [`run_with`]. Without a file, SIGHUP reloads only the files of `[auth]` and `[tls]`.
-pub(crate) fn run_from(
+pub(crate) fn run(
     config_file: Option<&Path>,
-    settings: &Settings,
+    config: &Config,
     startup: Option<Startup>,
     logging: &Logging,
 ) -> Result<(), ServerError> {
@@ -163,7 +146,7 @@ pub(crate) fn run_from(
         .enable_all()
         .build()
         .map_err(ServerError::Start)?;
-    let result = runtime.block_on(serve(config_file, settings, startup, logging));
+    let result = runtime.block_on(serve(config_file, config, startup, logging));
     // A blocking task that hangs must not delay the exit.
     runtime.shutdown_background();
     result
@@ -171,29 +154,27 @@ pub(crate) fn run_from(
 
 async fn serve(
     config_file: Option<&Path>,
-    settings: &Settings,
+    config: &Config,
     startup: Option<Startup>,
     logging: &Logging,
 ) -> Result<(), ServerError> {
-    let config = &settings.config;
     let mut signals =
         Signals::listen(&[Signal::TERM, Signal::INT, Signal::HUP]).map_err(ServerError::Start)?;
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(version, "starting {}", config.summary());
-    let budget = Budget::acquire(config, settings.extensions.slots.is_some()).map_err(ServerError::Start)?;
+    let budget = Budget::acquire(config, config.shard.slots.is_some()).map_err(ServerError::Start)?;
     let tls = Ports::open(config)?;
-    let listeners = Listeners::bind(settings).await?;
-    for warning in config.warnings().iter().chain(&settings.extensions.warnings) {
+    let listeners = Listeners::bind(config).await?;
+    for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
     let systemd = Arc::new(Systemd::from_environment());
     systemd.status("reading the data directory");
     let stop = CancellationToken::new();
-    let mut extensions = settings.extensions.clone();
-    extensions.directives.file = extensions.directives.file.or(config_file.map(Into::into));
+    let mut own = config.clone();
+    own.launch.directives.file = own.launch.directives.file.or(config_file.map(Into::into));
     let running = assemble(Parts {
-        config: Arc::new(config.clone()),
-        extensions,
+        config: Arc::new(own),
         clients: listeners.clients,
         peer: listeners.peer,
         stop: stop.clone(),
@@ -202,14 +183,14 @@ async fn serve(
         budget,
         startup,
     });
-    memory::limit(&running, settings.extensions.max_resident_memory);
+    memory::limit(&running, config.limits.max_resident_memory);
     let (node, saver) = (running.node.clone(), running.saver.clone());
     let (announcer, reported) = (Arc::clone(&systemd), node.clone());
     let reporter = tokio::spawn(async move { announcer.report(&reported).await });
-    let reloader = Reloader::new(config_file, settings, tls, &running);
+    let reloader = Reloader::new(config_file, config, tls, &running);
     let hangups = Notify::new();
     let mut reloads = pin!(reloader.run(&hangups, logging, &systemd));
-    let mut ended = start_admin(running, listeners.admin, budget.admin, settings);
+    let mut ended = start_admin(running, listeners.admin, budget.admin, config);
     let reason = tokio::select! {
         ended = ended.as_mut() => return ended,
         never = reloads.as_mut() => match never {},
@@ -218,7 +199,7 @@ async fn serve(
     tracing::info!("{reason}: shutting down");
     reporter.abort();
     systemd.stopping(reason);
-    let delay = settings.extensions.stop_delay.unwrap_or_default();
+    let delay = config.node.stop_delay.unwrap_or_default();
     systemd.delay_stop(delay);
     stop.cancel();
     let overdue = overdue(STOP_MAX + delay, &node, saver.as_deref(), &systemd);
@@ -282,13 +263,13 @@ fn start_admin(
     running: Running,
     listener: Option<TcpListener>,
     connections_max: usize,
-    settings: &Settings,
+    config: &Config,
 ) -> Pin<Box<dyn Future<Output = Result<(), ServerError>>>> {
     let options = admin::Options {
         connections_max,
         ..admin::Options::default()
     };
-    let (is_dev, stop) = (settings.extensions.faults_from_stdin, running.closing);
+    let (is_dev, stop) = (config.launch.faults_from_stdin, running.closing);
     let serve = |listener| admin::serve_node(listener, running.node, running.metrics, options, is_dev, stop);
     let admin = listener.map(serve).map(tokio::spawn);
     let ended = running.ended;

@@ -15,7 +15,7 @@ use super::users_digest::users_digest;
 use super::watch::Watch;
 use super::{Health, Ports, Running};
 use crate::client::Service;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::logging::Logging;
 use crate::net::TlsFiles;
 use crate::node::Node;
@@ -27,9 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Reads files on a blocking thread, and applies them on the event loop.
 pub(super) struct Reloader<'a> {
     file: Option<&'a Path>,
-    started_with: &'a Settings,
-    /// The settings of the last successful reload, with the users in effect.
-    current: Arc<Settings>,
+    started_with: &'a Config,
+    /// The configuration of the last successful reload, with the users in effect.
+    current: Arc<Config>,
     tls: Ports,
     /// Separate from `user_files`, so that a bad certificate cannot delay the revocation of a password.
     tls_files: Watch,
@@ -44,7 +44,7 @@ pub(super) struct Reloader<'a> {
 impl<'a> Reloader<'a> {
     pub(super) fn new(
         file: Option<&'a Path>,
-        started_with: &'a Settings,
+        started_with: &'a Config,
         tls: Ports,
         running: &Running,
     ) -> Reloader<'a> {
@@ -54,7 +54,7 @@ impl<'a> Reloader<'a> {
             current: Arc::new(started_with.clone()),
             tls,
             tls_files: Watch::new(tls_paths(started_with)),
-            user_files: Watch::new(started_with.extensions.user_sources.files()),
+            user_files: Watch::new(started_with.auth.sources.files()),
             has_reported_users: false,
             node: running.node.clone(),
             service: Arc::clone(&running.service),
@@ -96,40 +96,38 @@ impl<'a> Reloader<'a> {
     /// Applies all reloadable keys, or none if a file is invalid.
     async fn reload(&mut self, logging: &Logging) -> anyhow::Result<()> {
         let (file, current) = (self.file.map(Path::to_owned), Arc::clone(&self.current));
-        let running = self.started_with.config.clone();
+        let running = self.started_with.clone();
         let loaded = spawn_blocking(move || {
-            let settings = match file {
-                Some(file) => Settings::load(&file)?,
+            let config = match file {
+                Some(file) => Config::load(&file)?,
                 None => current.with_current_users()?,
             };
-            settings.check_exposure_of(&running)?;
-            let tls = Ports::load(&settings.config.tls)?;
-            anyhow::Ok((Arc::new(settings), tls))
+            config.check_exposure_of(&running)?;
+            let tls = Ports::load(&config.tls)?;
+            anyhow::Ok((Arc::new(config), tls))
         });
-        let (settings, tls) = loaded.await??;
-        let config = &settings.config;
+        let (config, tls) = loaded.await??;
         self.tls
             .check_replacement(&tls, &config.tls, self.health.peer_address().as_deref())?;
         logging.set_level(&config.log.level)?;
-        self.service
-            .set_login_timeout(settings.extensions.login_timeout());
+        self.service.set_login_timeout(config.auth.login_timeout);
         let toggled = self.tls.replace(&tls);
         self.tls.log_warnings();
-        self.tls_files = Watch::new(tls_paths(&settings));
-        self.user_files = Watch::new(settings.extensions.user_sources.files());
+        self.tls_files = Watch::new(tls_paths(&config));
+        self.user_files = Watch::new(config.auth.sources.files());
 
-        let changed = [self.started_with.needs_restart(&settings), toggled]
+        let changed = [self.started_with.needs_restart(&config), toggled]
             .concat()
             .join(", ");
-        self.health.on_reloaded(config, &changed);
+        self.health.on_reloaded(&config, &changed);
         if !changed.is_empty() {
             tracing::warn!(changed, "these changes take effect only after a restart");
         }
-        for warning in &settings.extensions.warnings {
+        for warning in &config.value_warnings {
             tracing::warn!("{warning}");
         }
-        self.adopt(Arc::clone(&settings));
-        let users = config.users.as_ref().map_or(0, Vec::len);
+        self.adopt(Arc::clone(&config));
+        let users = config.auth.users.as_ref().map_or(0, Vec::len);
         tracing::info!(
             level = config.log.level,
             users,
@@ -141,18 +139,14 @@ impl<'a> Reloader<'a> {
 
     async fn poll_tls(&mut self) {
         let current = Arc::clone(&self.current);
-        let Some(loaded) = self
-            .tls_files
-            .poll(move || Ports::load(&current.config.tls))
-            .await
-        else {
+        let Some(loaded) = self.tls_files.poll(move || Ports::load(&current.tls)).await else {
             return;
         };
         let result = loaded.and_then(|tls| {
             if self.tls.differs_from(&tls) {
                 let address = self.health.peer_address();
                 self.tls
-                    .check_replacement(&tls, &self.current.config.tls, address.as_deref())?;
+                    .check_replacement(&tls, &self.current.tls, address.as_deref())?;
                 self.tls.replace(&tls);
                 tracing::info!("loaded the changed TLS files");
                 self.tls.log_warnings();
@@ -168,8 +162,8 @@ impl<'a> Reloader<'a> {
         let current = Arc::clone(&self.current);
         let result = match self.user_files.poll(move || current.with_current_users()).await {
             None => return,
-            Some(Ok(settings)) => {
-                if self.adopt(Arc::new(settings)) {
+            Some(Ok(config)) => {
+                if self.adopt(Arc::new(config)) {
                     tracing::info!("loaded the changed user files");
                 }
                 Ok(())
@@ -181,13 +175,12 @@ impl<'a> Reloader<'a> {
         }
     }
 
-    /// Makes `settings` current and applies their users. Returns whether those have changed.
-    fn adopt(&mut self, settings: Arc<Settings>) -> bool {
-        let before = std::mem::replace(&mut self.current, settings);
-        let (users, limits) = (&self.current.config.users, &self.current.extensions.user_limits);
-        let has_changed = *users != before.config.users || *limits != before.extensions.user_limits;
+    /// Makes `config` current and applies its users. Returns whether those have changed.
+    fn adopt(&mut self, config: Arc<Config>) -> bool {
+        let before = std::mem::replace(&mut self.current, config);
+        let has_changed = self.current.auth.users != before.auth.users;
         if has_changed {
-            self.service.set_users_and_limits(users.clone(), limits);
+            self.service.set_users(self.current.auth.users.clone());
             self.has_reported_users = false;
         }
         has_changed
@@ -209,8 +202,8 @@ impl<'a> Reloader<'a> {
     }
 }
 
-fn tls_paths(settings: &Settings) -> Vec<PathBuf> {
-    let tls = &settings.config.tls;
+fn tls_paths(config: &Config) -> Vec<PathBuf> {
+    let tls = &config.tls;
     let ports = tls.client.iter().chain(&tls.peer).cloned();
     ports
         .flat_map(|TlsFiles { cert, key, ca }| [cert, key].into_iter().chain(ca))

@@ -11,17 +11,17 @@ use argon2::{Argon2, Params};
 use sha2::{Digest, Sha256};
 
 use crate::client::User;
-use crate::config::Settings;
+use crate::config::Config;
 
 /// The digest of a node without `[auth]`. In a report, 0 stands for no digest.
 const NO_USERS: u64 = 1;
 
 /// Takes tens of milliseconds. All releases must compute the same value for the same users.
-pub(super) fn users_digest(settings: &Settings, cluster_id: &[u8; 16]) -> Result<u64, argon2::Error> {
-    let Some(users) = &settings.config.users else {
+pub(super) fn users_digest(config: &Config, cluster_id: &[u8; 16]) -> Result<u64, argon2::Error> {
+    let Some(users) = &config.auth.users else {
         return Ok(NO_USERS);
     };
-    let users = set(users.iter().map(|user| user_hash(user, settings)));
+    let users = set(users.iter().map(user_hash));
     let mut digest = [0; 8];
     let argon2 = Argon2::from(Params::new(19 << 10, 2, 1, Some(digest.len()))?);
     argon2.hash_password_into(&users, cluster_id, &mut digest)?;
@@ -29,9 +29,8 @@ pub(super) fn users_digest(settings: &Settings, cluster_id: &[u8; 16]) -> Result
 }
 
 /// Only the order of the command rules matters.
-fn user_hash(user: &User, settings: &Settings) -> [u8; 32] {
-    let limits = settings.extensions.user_limits.get(&user.name);
-    if let Some(user) = limits.and_then(|limits| limits.declared.as_ref()) {
+fn user_hash(user: &User) -> [u8; 32] {
+    if let Some(user) = &user.declared {
         return list([
             list([&user.name]),
             list([[user.is_enabled, user.accepts_any_password].map(u8::from)]),
@@ -42,9 +41,9 @@ fn user_hash(user: &User, settings: &Settings) -> [u8; 32] {
             set(user.databases.iter().map(ToString::to_string)),
         ]);
     }
-    let channels = limits.and_then(|limits| limits.channels.as_ref());
-    let databases = limits.and_then(|limits| limits.databases.as_ref());
-    let more_hashes = limits.into_iter().flat_map(|limits| &limits.more_passwords);
+    let channels = user.channels.as_ref();
+    let databases = user.databases.as_ref();
+    let more_hashes = user.more_passwords.iter();
     list([
         list([&user.name]),
         set(more_hashes.chain([&user.password]).map(|hash| hash.to_bytes())),
@@ -73,8 +72,8 @@ mod tests {
     const OPS: &str = "{ name = 'ops', password_hash = \
                        '4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2' }";
 
-    fn settings(auth: &str) -> Settings {
-        Settings::parse(
+    fn settings(auth: &str) -> Config {
+        Config::parse(
             "c.toml",
             &format!("node.id = 1\nnode.data_dir = '/nonexistent'\ncluster.join = true\n{auth}"),
             [],
@@ -85,8 +84,8 @@ mod tests {
     #[test]
     fn every_part_of_a_user_counts_but_not_its_spelling() {
         let hash = |user: &str| {
-            let settings = settings(&format!("auth.users = [{user}]"));
-            user_hash(&settings.config.users.as_ref().unwrap()[0], &settings)
+            let config = settings(&format!("auth.users = [{user}]"));
+            user_hash(&config.auth.users.as_ref().unwrap()[0])
         };
         for (from, to, is_same) in [
             ("'a', 'b'", "'b', 'a', 'a'", true),
@@ -117,8 +116,8 @@ mod tests {
     fn the_digest_is_stable_and_ignores_the_order_of_users() {
         assert_eq!(users_digest(&settings(""), &[7; 16]), Ok(NO_USERS));
         for users in [[APP, OPS], [OPS, APP]] {
-            let settings = settings(&format!("auth.users = [{}]", users.join(", ")));
-            assert_eq!(users_digest(&settings, &[7; 16]), Ok(0x1e33_44b2_d616_d01d));
+            let config = settings(&format!("auth.users = [{}]", users.join(", ")));
+            assert_eq!(users_digest(&config, &[7; 16]), Ok(0x1e33_44b2_d616_d01d));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftline::config::{ConfigError, Settings};
+use raftline::config::{Config, ConfigError};
 use support::environment::NO_DATA;
 
 use crate::page::{code_spans, files, read, report, rows};
@@ -63,7 +63,7 @@ fn error_codes_match_the_source() {
 
 /// Parses a minimal configuration with these keys set to these TOML values. It overrides `node.data_dir`, whose default
 /// a unit test checks.
-fn parse(settings: &[(&str, &str)]) -> Result<Settings, ConfigError> {
+fn parse(settings: &[(&str, &str)]) -> Result<Config, ConfigError> {
     let members = r#"[{ id = 1, peer = "a:7239", client = "a:7238" }]"#;
     let mut keys = BTreeMap::from([("node.id", "1"), ("cluster.members", members)]);
     keys.extend(settings.iter().copied());
@@ -71,7 +71,7 @@ fn parse(settings: &[(&str, &str)]) -> Result<Settings, ConfigError> {
         .iter()
         .map(|(key, value)| format!("{key} = {value}"))
         .collect();
-    Settings::parse(
+    Config::parse(
         "example.toml",
         &lines.join("\n"),
         [(NO_DATA.0.into(), NO_DATA.1.into())],

@@ -53,12 +53,12 @@ mod tests {
     use crate::client::{Ends, Options, PasswordHash, Rule, User, serve_connection};
 
     fn with_user(password: PasswordHash) -> Fake {
-        let user = User {
-            name: "app".into(),
+        let user = User::new(
+            "app",
             password,
-            keys: vec!["*".into()],
-            commands: vec![Rule::parse("+@all").unwrap()],
-        };
+            vec!["*".into()],
+            vec![Rule::parse("+@all").unwrap()],
+        );
         let options = Options {
             users: Some(vec![user]),
             ..Options::default()

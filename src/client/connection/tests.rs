@@ -656,11 +656,9 @@ async fn client_library_handshakes_are_accepted() {
 
 /// `app` may read and write its own keys, `default` may do everything.
 fn users() -> Vec<User> {
-    let user = |name: &str, password: &[u8], keys: &str, rules: &[&str]| User {
-        name: name.into(),
-        password: PasswordHash::of(password),
-        keys: vec![keys.into()],
-        commands: rules.iter().map(|rule| Rule::parse(rule).unwrap()).collect(),
+    let user = |name: &str, password: &[u8], keys: &str, rules: &[&str]| {
+        let commands = rules.iter().map(|rule| Rule::parse(rule).unwrap()).collect();
+        User::new(name, PasswordHash::of(password), vec![keys.into()], commands)
     };
     vec![
         user(

@@ -40,7 +40,6 @@ use tokio_util::task::TaskTracker;
 
 use crate::base::lock;
 use crate::base::rng::Rng;
-use crate::client::acl::auth::LimitsByUser;
 use crate::client::acl::auth::{User, Users};
 use crate::client::scan;
 use crate::kv::RedeliveryCounts;
@@ -267,12 +266,6 @@ impl Service {
     /// Replaces the users after a reload of `[auth]`. Also applies to existing connections.
     pub fn set_users(&self, users: Option<Vec<User>>) {
         self.users.replace(users);
-        self.clients.wake_blocked();
-    }
-
-    /// Like [`Service::set_users`], with their channels and databases.
-    pub(crate) fn set_users_and_limits(&self, users: Option<Vec<User>>, limits: &LimitsByUser) {
-        self.users.replace_with(users, limits);
         self.clients.wake_blocked();
     }
 

@@ -13,7 +13,7 @@ use super::Choices;
 use super::nodes::Plan;
 use crate::base::slot::SLOTS;
 use crate::base::units;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::storage::is_in_use;
 
 /// `cluster.name`, which Sentinel clients ask for.
@@ -71,8 +71,8 @@ impl Directory {
             return Ok(());
         };
         let parse = |text: &str| {
-            let settings = Settings::parse("raftline.toml", text, []).map_err(Failure::usage);
-            settings.map(|settings| (settings.config.cluster.members, settings.extensions.slots))
+            let config = Config::parse("raftline.toml", text, []).map_err(Failure::usage);
+            config.map(|config| (config.cluster.members, config.shard.slots))
         };
         let found = parse(&text)?;
         let wanted = plans.first().map(|plan| parse(&self.text(plan, plans, choices)));

@@ -13,7 +13,7 @@ use super::files::Files;
 use super::host::{ExtraName, Host};
 use crate::base::slot::SlotRange;
 use crate::client::PasswordHash;
-use crate::config::{Settings, is_name};
+use crate::config::{Config, is_name};
 
 pub(super) const ADMIN_FILE: &str = "admin.env";
 const CLUSTER_FILE: &str = "cluster.toml";
@@ -210,7 +210,7 @@ impl Cluster {
             "{}\n[node]\nid = 1\ndata_dir = '/nonexistent'\n[cluster]\njoin = true",
             cluster.users
         );
-        let users = Settings::parse(&path, &text, [])?.config.users;
+        let users = Config::parse(&path, &text, [])?.auth.users;
         ensure!(users.is_some(), "{path} has no [[auth.users]]");
         Ok(cluster)
     }

@@ -9,7 +9,7 @@ use crate::base::escape::excerpt;
 use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::base::words::counted;
 use crate::cmd::warn;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::kv::{Error, Store};
 use crate::server::redis_files::Properties;
 
@@ -17,9 +17,9 @@ pub(super) fn adopt(
     store: &mut Store,
     saved: &Properties,
     flags: &Flags,
-    settings: &Settings,
+    config: &Config,
 ) -> Result<(), Error> {
-    let keys = settings.extensions.delivery.as_ref();
+    let keys = config.cluster.delivery.as_ref();
     // The leader's entry for these keys would otherwise erase the exceptions.
     if let Some(keys) = keys {
         keys.apply(store)?;

@@ -13,7 +13,7 @@ use super::replay::Replay;
 use super::volume::Source;
 use crate::base::platform::{ResidentMemory, available_memory_bytes, unix_time};
 use crate::cmd::warn;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::kv::{FeatureLevel, Loader, MaxMemory, Policy, Store};
 use crate::node::{Limit, MemoryState, index_at, max_memory_for};
 use crate::server::redis_files::Properties;
@@ -31,12 +31,12 @@ pub(super) struct Loaded {
     limit: Option<Limit>,
 }
 
-pub(super) fn read(source: &Source, flags: &Flags, settings: &Settings) -> Result<Loaded> {
-    let pin = settings.extensions.max_feature_level.map(FeatureLevel);
+pub(super) fn read(source: &Source, flags: &Flags, config: &Config) -> Result<Loaded> {
+    let pin = config.cluster.max_feature_level.map(FeatureLevel);
     let level = pin.map_or(FeatureLevel::LATEST, |pin| pin.min(FeatureLevel::LATEST));
     let now_ms = unix_time().as_millis() as u64;
     let mut replay = Replay::new(Loader::new(level, index_at(now_ms).max(1), now_ms));
-    let limit = Limit::resolve(settings.extensions.max_resident_memory, available_memory_bytes());
+    let limit = Limit::resolve(config.limits.max_resident_memory, available_memory_bytes());
     let mut meter = Meter::new(source, limit);
     warn(format_args!(
         "loading {source} ({})",
@@ -85,17 +85,15 @@ pub(super) fn read(source: &Source, flags: &Flags, settings: &Settings) -> Resul
 /// Warns if a node with this state, `maxmemory` and policy will evict keys or reject writes. Returns the `maxmemory` to
 /// set in place of the flag's: that of the node that saved the keys, or one that keeps all that Redis held.
 /// `is_own` says whether raftline has written the files.
-pub(super) fn check_limits(loaded: &Loaded, is_own: bool, flags: &Flags, settings: &Settings) -> Option<u64> {
+pub(super) fn check_limits(loaded: &Loaded, is_own: bool, flags: &Flags, config: &Config) -> Option<u64> {
     let (store, may_evict) = (&loaded.store, is_own || loaded.may_have_evicted);
-    let configured = settings.config.limits.max_memory.unwrap_or(0);
+    let configured = config.limits.max_memory.unwrap_or(0);
     let mut max = MaxMemory::set_at(store.level(), flags.max_memory_bytes, configured > 0).or(configured);
     let used_bytes = max.used_bytes(store);
     let earlier_bytes = match loaded.properties.raised() {
         Some(raised) => raised.replacing(flags.max_memory_bytes),
         // An export, or a save of release 0.1.6, lacks the value of the directory that it replaces.
-        None if is_own && used_bytes > max.bytes => {
-            applied::raised_bytes(flags, &settings.config.node.data_dir)
-        }
+        None if is_own && used_bytes > max.bytes => applied::raised_bytes(flags, &config.node.data_dir),
         None => None,
     };
     if let Some(bytes) = earlier_bytes {

@@ -60,32 +60,32 @@ pub(super) fn run(name: &str, given: &[OsString]) -> Result<(), Failure> {
     flags.persistence.is_valkey = name == "valkey-server";
     let mut notes = flags.notes.clone();
     let addresses = client_addresses(&flags, &mut notes).map_err(Failure::Usage)?;
-    let mut settings = settings(&flags, addresses).map_err(Failure::Usage)?;
+    let mut config = settings(&flags, addresses).map_err(Failure::Usage)?;
     if let Some(dump) = &flags.restore {
-        return tell(restore::request(dump, &flags, &settings)?);
+        return tell(restore::request(dump, &flags, &config)?);
     }
     if !given.is_empty() && process::needs_restart(&flags) {
         return Ok(process::restart(name, &arguments, &flags)?);
     }
     notes.extend(flags.users.declared()?.values().filter_map(gained_rights));
-    peers::protect(&flags, &mut settings);
-    settings.check_exposure().map_err(Failure::usage)?;
-    volatile::found_again(&mut settings);
+    peers::protect(&flags, &mut config);
+    config.check_exposure().map_err(Failure::usage)?;
+    volatile::found_again(&mut config);
     if flags.persistence.is_off() {
-        notes.push(volatile::configure(&mut settings));
+        notes.push(volatile::configure(&mut config));
     }
-    notes.extend(space::fit(&mut settings, &flags));
+    notes.extend(space::fit(&mut config, &flags));
     let _pid_file = process::settle(name, &flags);
-    let logging = Logging::start(&settings.config.log).map_err(Failure::usage)?;
-    if !prepare::is_single(&settings) && !applied::is_applied(&flags, &settings.config.node.data_dir) {
+    let logging = Logging::start(&config.log).map_err(Failure::usage)?;
+    if !prepare::is_single(&config) && !applied::is_applied(&flags, &config.node.data_dir) {
         notes.push(
             "no effect in a cluster: maxmemory, maxmemory-policy, databases, cache-databases, \
              notify-keyspace-events and stream-node-max-entries; use CONFIG SET"
                 .into(),
         );
     }
-    notes.extend(ineffective(&flags, &settings));
+    notes.extend(ineffective(&flags, &config));
     notes.iter().for_each(warn);
-    let startup = prepare::startup(flags, settings.clone());
-    serve::run_node(None, &settings, Some(startup), logging)
+    let startup = prepare::startup(flags, config.clone());
+    serve::run_node(None, &config, Some(startup), logging)
 }

@@ -17,7 +17,7 @@ use super::volume::{self, Source, all_append_only, any_redis_file};
 use super::{adopt, applied, load, restore, space, volatile};
 use crate::cmd::transfer::tally::keys;
 use crate::cmd::warn;
-use crate::config::{Persistence, Settings};
+use crate::config::{Config, Persistence};
 use crate::kv::Store;
 use crate::node::write_snapshot;
 use crate::raft::Index;
@@ -34,26 +34,25 @@ use crate::storage::{
 };
 
 /// What the server does once its ports are bound.
-pub(super) fn startup(flags: Flags, settings: Settings) -> Startup {
+pub(super) fn startup(flags: Flags, config: Config) -> Startup {
     Startup {
-        has_data: is_used(&settings.config.node.data_dir)
-            || restore::pending(&settings).exists()
+        has_data: is_used(&config.node.data_dir)
+            || restore::pending(&config).exists()
             || !matches!(Source::find(&flags.persistence), Ok(None)),
         prepare: Box::new(move || {
-            let state = run(&flags, &settings)?.map(Box::new);
-            report_replaced(&settings.config.node.data_dir);
-            if settings.extensions.is_volatile {
-                mark_if_new(&settings.config.node.data_dir)?;
+            let state = run(&flags, &config)?.map(Box::new);
+            report_replaced(&config.node.data_dir);
+            if config.launch.is_volatile {
+                mark_if_new(&config.node.data_dir)?;
             }
-            let change =
-                applied::change(&flags, &settings.config.node.data_dir).filter(|_| is_single(&settings));
+            let change = applied::change(&flags, &config.node.data_dir).filter(|_| is_single(&config));
             Ok(Prepared { state, change })
         }),
     }
 }
 
-pub(super) fn is_single(settings: &Settings) -> bool {
-    is_configured_single(&settings.config, &settings.extensions)
+pub(super) fn is_single(config: &Config) -> bool {
+    is_configured_single(config)
 }
 
 /// False for the directory of a node that has only waited to be added.
@@ -62,15 +61,15 @@ fn is_used(data_dir: &Path) -> bool {
 }
 
 /// Returns the state of the data directory if it has loaded Redis's files.
-fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
-    let data_dir = &settings.config.node.data_dir;
+fn run(flags: &Flags, config: &Config) -> Result<Option<Store>> {
+    let data_dir = &config.node.data_dir;
     if staged(data_dir).exists() {
         let _lock = lock(&flags.persistence.dir)?;
         resume_install(data_dir)?;
     }
     volatile::discard_if_blank(&flags.persistence.dir, data_dir)?;
     ensure_same_instance(&flags.persistence, data_dir)?;
-    let pending = restore::pending(settings);
+    let pending = restore::pending(config);
     if pending.exists() {
         let context = || {
             format!(
@@ -78,11 +77,11 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
                 pending.display()
             )
         };
-        return load_pending(&pending, flags, settings)
+        return load_pending(&pending, flags, config)
             .map(Some)
             .with_context(context);
     }
-    if settings.config.cluster.join && !is_used(data_dir) {
+    if config.cluster.join && !is_used(data_dir) {
         if let Ok(Some(source)) = Source::find(&flags.persistence) {
             warn(format_args!(
                 "a node that waits to be added does not load {source}. To serve that data, start it without the \
@@ -92,23 +91,23 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
         return Ok(None);
     }
     // A node with data reads only the files that it saves.
-    let saved = settings.extensions.persistence.as_ref();
+    let saved = config.launch.persistence.as_ref();
     let persistence = saved.filter(|_| is_used(data_dir)).unwrap_or(&flags.persistence);
-    let _lock = is_single(settings).then(|| lock(&persistence.dir)).transpose()?;
+    let _lock = is_single(config).then(|| lock(&persistence.dir)).transpose()?;
     ensure_stopped(data_dir)?;
     mend_copy(data_dir)?;
-    volatile::discard_if_corrupt(settings)?;
+    volatile::discard_if_corrupt(config)?;
     let found = Found::read(persistence);
     warn_of_single_file(persistence);
     let is_new = !is_used(data_dir);
     let replacement = match is_new {
-        false => changed_source(&found, persistence, settings)?,
-        true => first_source(persistence, settings)?.map(|source| (source, Reload::default())),
+        false => changed_source(&found, persistence, config)?,
+        true => first_source(persistence, config)?.map(|source| (source, Reload::default())),
     };
     let Some((source, reload)) = replacement else {
-        return keep_or_create(settings).map(|()| None);
+        return keep_or_create(config).map(|()| None);
     };
-    let store = stage(&source, &found, &reload.inherited, is_new, flags, settings)?;
+    let store = stage(&source, &found, &reload.inherited, is_new, flags, config)?;
     install(&store, data_dir, reload.has_unsaved_writes)?;
     if found.ignores_dump() && (is_new || store.is_empty()) {
         warn(format_args!(
@@ -121,9 +120,9 @@ fn run(flags: &Flags, settings: &Settings) -> Result<Option<Store>> {
 }
 
 /// Prepares the data directory of a start that loads nothing.
-fn keep_or_create(settings: &Settings) -> Result<()> {
-    let data_dir = &settings.config.node.data_dir;
-    if !volatile::stores_nothing(settings) {
+fn keep_or_create(config: &Config) -> Result<()> {
+    let data_dir = &config.node.data_dir;
+    if !volatile::stores_nothing(config) {
         return set_nosave(data_dir, false);
     }
     // A directory without its mark would count as one that has data.
@@ -134,15 +133,11 @@ fn keep_or_create(settings: &Settings) -> Result<()> {
 }
 
 /// Replaces all that the volume holds with the dump of `--restore`. Until the last step, the next start repeats this.
-fn load_pending(dump: &Path, flags: &Flags, settings: &Settings) -> Result<Store> {
-    let data_dir = &settings.config.node.data_dir;
-    let persistence = settings
-        .extensions
-        .persistence
-        .as_ref()
-        .unwrap_or(&flags.persistence);
+fn load_pending(dump: &Path, flags: &Flags, config: &Config) -> Result<Store> {
+    let data_dir = &config.node.data_dir;
+    let persistence = config.launch.persistence.as_ref().unwrap_or(&flags.persistence);
     ensure!(
-        is_single(settings),
+        is_single(config),
         "only a single node loads it; start it without the RAFTLINE_CLUSTER__ variables, and then add the others"
     );
     let _lock = lock(&flags.persistence.dir)?;
@@ -166,7 +161,7 @@ fn load_pending(dump: &Path, flags: &Flags, settings: &Settings) -> Result<Store
         &inherited.unwrap_or_default(),
         true,
         flags,
-        settings,
+        config,
     )?;
     // Otherwise, they move with the data directory.
     if persistence.dir != *data_dir {
@@ -216,8 +211,8 @@ pub(super) fn lock(dir: &Path) -> Result<File> {
 }
 
 /// What a node without data must load.
-fn first_source(persistence: &Persistence, settings: &Settings) -> Result<Option<Source>> {
-    let (source, data_dir) = (Source::find(persistence)?, &settings.config.node.data_dir);
+fn first_source(persistence: &Persistence, config: &Config) -> Result<Option<Source>> {
+    let (source, data_dir) = (Source::find(persistence)?, &config.node.data_dir);
     if !source.as_ref().is_some_and(|source| source.is_append_only)
         && let Some(file) = all_append_only(persistence).next()
     {
@@ -240,7 +235,7 @@ fn first_source(persistence: &Persistence, settings: &Settings) -> Result<Option
     };
     // Several nodes would found an empty cluster.
     ensure!(
-        is_single(settings),
+        is_single(config),
         "only a single node loads {source}; start it without the RAFTLINE_CLUSTER__ variables, and then add the others"
     );
     let is_empty = !fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some());
@@ -264,9 +259,9 @@ fn unlisted(file: &Path) -> String {
 fn changed_source(
     found: &Found,
     persistence: &Persistence,
-    settings: &Settings,
+    config: &Config,
 ) -> Result<Option<(Source, Reload)>> {
-    let data_dir = &settings.config.node.data_dir;
+    let data_dir = &config.node.data_dir;
     // A save would overwrite Redis's commands. One that was interrupted leaves no commands, only a base.
     if persistence.appendonly
         && append_only_files(persistence).is_ok_and(|files| files.is_empty())
@@ -275,7 +270,7 @@ fn changed_source(
     {
         bail!(unlisted(&file));
     }
-    let obstacle = match compare(found, persistence, data_dir, is_single(settings))? {
+    let obstacle = match compare(found, persistence, data_dir, is_single(config))? {
         Current::Ours => return Ok(None),
         Current::Redis(reload) => return Ok(Some((Source::find(persistence)?.unwrap_or_default(), *reload))),
         Current::Neither {
@@ -329,20 +324,20 @@ fn stage(
     inherited: &Store,
     adopts: bool,
     flags: &Flags,
-    settings: &Settings,
+    config: &Config,
 ) -> Result<Store> {
-    let loaded = load::read(source, flags, settings)?;
-    let raised_bytes = load::check_limits(&loaded, found.is_stamped(), flags, settings);
+    let loaded = load::read(source, flags, config)?;
+    let raised_bytes = load::check_limits(&loaded, found.is_stamped(), flags, config);
     let mut store = loaded.store.inherit(inherited);
     if adopts {
-        adopt::adopt(&mut store, &loaded.properties, flags, settings)?;
+        adopt::adopt(&mut store, &loaded.properties, flags, config)?;
     }
     adopt::report(&store, &loaded.properties);
-    let data_dir = settings.config.node.data_dir.as_path();
+    let data_dir = config.node.data_dir.as_path();
     let staging = staging(data_dir);
     remove(&staging)?;
     let header = seed_header(Index(store.applied()));
-    if volatile::stores_nothing(settings) {
+    if volatile::stores_nothing(config) {
         // The node gets the state from its caller, and reads only the header.
         let _ = seed(&staging)?.begin(&header)?.commit()?;
         blank::mark(&staging)?;

@@ -17,29 +17,19 @@ use crate::base::platform::is_open_for_writing;
 use crate::cmd::file_kind::FileKind;
 use crate::cmd::transfer::tally::keys;
 use crate::cmd::warn;
-use crate::config::{Persistence, Settings};
+use crate::config::{Config, Persistence};
 use crate::storage::fs::{Fs, RealFs};
 
 /// Where the dump waits for the next start.
-pub(super) fn pending(settings: &Settings) -> PathBuf {
-    let mut path = settings
-        .config
-        .node
-        .data_dir
-        .components()
-        .as_path()
-        .as_os_str()
-        .to_owned();
+pub(super) fn pending(config: &Config) -> PathBuf {
+    let mut path = config.node.data_dir.components().as_path().as_os_str().to_owned();
     path.push(".restore");
     path.into()
 }
 
 /// Returns the message for the user. After an error, the volume is as it was.
-pub(super) fn request(dump: &Path, flags: &Flags, settings: &Settings) -> Result<String> {
-    let (data_dir, pending) = (
-        &settings.config.node.data_dir,
-        std::path::absolute(pending(settings))?,
-    );
+pub(super) fn request(dump: &Path, flags: &Flags, config: &Config) -> Result<String> {
+    let (data_dir, pending) = (&config.node.data_dir, std::path::absolute(pending(config))?);
     let _lock = lock(&flags.persistence.dir)?;
     ensure_stopped(data_dir).context("stop the node before a restore")?;
     ensure!(
@@ -48,7 +38,7 @@ pub(super) fn request(dump: &Path, flags: &Flags, settings: &Settings) -> Result
     );
     let temporary = pending.with_extension("restore.tmp");
     let loaded = copy(dump, &temporary)
-        .and_then(|()| load::read(&Source::dump(&temporary), flags, settings))
+        .and_then(|()| load::read(&Source::dump(&temporary), flags, config))
         .inspect_err(|_| drop(fs::remove_file(&temporary)))
         .with_context(|| format!("cannot restore {}", dump.display()))?;
     rename(&temporary, &pending)?;

@@ -14,7 +14,7 @@ use super::prepare::is_single;
 use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::client::{DEFAULT_USER, Directives, PasswordPolicy, declare_user, sha256_hex};
 use crate::cmd::PORT;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::kv::{DeliveryMode, StoredUser};
 use crate::net::unix::SocketFile;
 use crate::net::{LOCAL, Tls, TlsFiles};
@@ -65,7 +65,7 @@ fn client_hosts(flags: &Flags, notes: &mut Vec<String>) -> Result<Vec<SocketAddr
     Ok(local)
 }
 
-pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Settings> {
+pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Config> {
     ensure!(
         is_unset("RAFTLINE_LISTEN__CLIENT"),
         "RAFTLINE_LISTEN__CLIENT would override --bind, --port and protected mode; unset it"
@@ -103,46 +103,46 @@ pub(super) fn settings(flags: &Flags, addresses: Vec<SocketAddr>) -> Result<Sett
         // The node reserves file descriptors for this key.
         text += &format!("limits.max_connections = {}\n", count.clamp(&1, &1_000_000));
     }
-    let mut settings = Settings::with_environment("flags", &text)?;
-    check_cache_variable(&settings)?;
-    apply_to_clients(flags, users, &mut settings)?;
-    if settings.config.tls.client.is_some() || settings.config.tls.peer.is_some() {
+    let mut config = Config::with_environment("flags", &text)?;
+    check_cache_variable(&config)?;
+    apply_to_clients(flags, users, &mut config)?;
+    if config.tls.client.is_some() || config.tls.peer.is_some() {
         flags.check_tls_lists()?;
     }
     // Nodes whose data directories are set by a variable can share `dir`, and must not load each other's saves.
     let mut persistence = flags.persistence.clone();
-    if real_path(&settings.config.node.data_dir) != real_path(&data_dir) {
-        persistence.dir.clone_from(&settings.config.node.data_dir);
+    if real_path(&config.node.data_dir) != real_path(&data_dir) {
+        persistence.dir.clone_from(&config.node.data_dir);
     }
     let reported_dir = real_path(&persistence.dir).display().to_string();
-    settings.extensions.directives.fixed.insert("dir", reported_dir);
-    settings.extensions.client_addresses = addresses;
-    settings.extensions.rejects_peers = settings.config.listen.peer == NO_PEERS;
-    let has_plain_peers = !settings.extensions.rejects_peers && settings.config.tls.peer.is_none();
+    config.launch.directives.fixed.insert("dir", reported_dir);
+    config.launch.client_addresses = addresses;
+    config.launch.rejects_peers = config.listen.peer == NO_PEERS;
+    let has_plain_peers = !config.launch.rejects_peers && config.tls.peer.is_none();
     ensure!(
         !has_plain_peers || !flags.tls.replication && !flags.tls.cluster,
         "tls-replication and tls-cluster do not encrypt the traffic between nodes; also set RAFTLINE_TLS__PEER"
     );
-    settings.extensions.persistence = Some(persistence);
-    settings.extensions.directives.password_policy = password_policy(flags, &settings);
-    Ok(settings)
+    config.launch.persistence = Some(persistence);
+    config.launch.directives.password_policy = password_policy(flags, &config);
+    Ok(config)
 }
 
 /// The leader applies that key in a write of its own, so a single node would evict by its old limit and policy.
-fn check_cache_variable(settings: &Settings) -> Result<()> {
+fn check_cache_variable(config: &Config) -> Result<()> {
     ensure!(
-        settings.extensions.cache_databases.is_none() || !is_single(settings),
+        config.cluster.cache_databases.is_none() || !is_single(config),
         "RAFTLINE_CLUSTER__CACHE_DATABASES is only for a node that joins a cluster or lists its members; unset it \
          and use --cache-databases, or CONFIG SET if this node has peers"
     );
     Ok(())
 }
 
-fn password_policy(flags: &Flags, settings: &Settings) -> PasswordPolicy {
+fn password_policy(flags: &Flags, config: &Config) -> PasswordPolicy {
     let has_own_users =
         ["USERS", "USERS_FILE", "PASSWORD_FILE"].map(|key| !is_unset(&format!("RAFTLINE_AUTH__{key}")));
-    let is_local = (settings.extensions.client_addresses.iter()).all(|address| address.ip().is_loopback());
-    if !settings.extensions.rejects_peers {
+    let is_local = (config.launch.client_addresses.iter()).all(|address| address.ip().is_loopback());
+    if !config.launch.rejects_peers {
         PasswordPolicy::Fixed(
             "it would hold neither on the other members nor on the peer port: give each node --requirepass, and \
              restart one at a time",
@@ -236,27 +236,22 @@ fn users_key(flags: &Flags, declared: &BTreeMap<String, StoredUser>) -> Result<S
 }
 
 /// Applies the directives about clients that the keys of a configuration cannot express.
-fn apply_to_clients(
-    flags: &Flags,
-    users: BTreeMap<String, StoredUser>,
-    settings: &mut Settings,
-) -> Result<()> {
-    let extensions = &mut settings.extensions;
+fn apply_to_clients(flags: &Flags, users: BTreeMap<String, StoredUser>, config: &mut Config) -> Result<()> {
     for (name, user) in users {
-        extensions.user_limits.entry(name).or_default().declared = Some(Arc::new(user));
+        config.auth.declare(&name, &Arc::new(user));
     }
     if let Some(path) = flags.locate(&flags.socket.path) {
-        extensions.unix_socket = Some(SocketFile { path, ..flags.socket });
+        config.listen.unix_socket = Some(SocketFile { path, ..flags.socket });
     }
     if flags.tls.port != 0 {
-        let other = settings.config.tls.client.replace(tls_files(flags)?);
+        let other = config.tls.client.replace(tls_files(flags)?);
         ensure!(
             other.is_none(),
             "tls-port would override RAFTLINE_TLS__CLIENT; remove one"
         );
-        extensions.plain_port = Some(flags.port);
+        config.launch.plain_port = Some(flags.port);
     }
-    extensions.directives = Directives {
+    config.launch.directives = Directives {
         fixed: reported(flags),
         initial: flags.local.clone(),
         file: flags.file.clone(),
@@ -332,7 +327,7 @@ fn is_protected(flags: &Flags) -> bool {
 }
 
 /// One line for each kind of setting that does not do what it says.
-pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
+pub(super) fn ineffective(flags: &Flags, config: &Config) -> Vec<String> {
     let mut notes = Vec::new();
     if !flags.ignored.is_empty() {
         notes.push(format!(
@@ -345,7 +340,7 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
             "no effect: --maxmemory-policy. As in Redis, nothing is evicted without --maxmemory".into(),
         );
     }
-    if let Some(saved) = &settings.extensions.persistence
+    if let Some(saved) = &config.launch.persistence
         && saved.dir != flags.persistence.dir
     {
         notes.push(format!(
@@ -353,9 +348,8 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
             saved.dir.display()
         ));
     }
-    let addresses = &settings.extensions.client_addresses;
-    let default = settings.extensions.user_limits.get(DEFAULT_USER);
-    let is_declared = default.is_some_and(|limits| limits.declared.is_some());
+    let addresses = &config.launch.client_addresses;
+    let is_declared = config.auth.declared().contains_key(DEFAULT_USER);
     if is_declared && flags.password.is_some() {
         notes.push("no effect: requirepass. As in Redis, the rules of the user default replace it".into());
     }
@@ -364,7 +358,7 @@ pub(super) fn ineffective(flags: &Flags, settings: &Settings) -> Vec<String> {
             "any client that can connect has the rights of the user default, which has no password".into(),
         );
     }
-    if settings.config.users.is_none() && !addresses.iter().all(|address| address.ip().is_loopback()) {
+    if config.auth.users.is_none() && !addresses.iter().all(|address| address.ip().is_loopback()) {
         notes.push(
             "any client that can connect has full access. Set a password with --requirepass; variables such as \
              REDIS_PASSWORD and REDIS_ARGS set none"

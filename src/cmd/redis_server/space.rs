@@ -10,7 +10,7 @@ use std::path::Path;
 use super::flags::Flags;
 use super::settings::is_unset;
 use crate::base::platform;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::kv::Policy;
 use crate::node::Limit;
 use crate::storage::fs::{Fs, RealFs};
@@ -22,27 +22,28 @@ const SMALL_VOLUME_BYTES: u64 = 256 * MIB;
 const CACHE_LOG_MIN_BYTES: u64 = 32 * MIB;
 
 /// Returns a warning if the volume is too small for `maxmemory` of data.
-pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
-    let stores_data = !super::volatile::stores_nothing(settings);
-    let (config, extensions) = (&mut settings.config, &mut settings.extensions);
+pub(super) fn fit(config: &mut Config, flags: &Flags) -> Option<String> {
+    let stores_data = !super::volatile::stores_nothing(config);
     let data_dir = &config.node.data_dir;
     // The node reports a directory that it cannot use.
     let existing = data_dir.ancestors().find(|dir| dir.exists())?;
     let mut volume = RealFs.disk_size_bytes(existing)?;
     let is_in_memory = !platform::is_on_disk(&File::open(existing).ok()?);
     let available = platform::available_memory_bytes();
-    if let Some(available) = available.filter(|_| is_in_memory && extensions.max_resident_memory != Some(0)) {
-        let own = &extensions.persistence.as_ref()?.dir;
+    if let Some(available) =
+        available.filter(|_| is_in_memory && config.limits.max_resident_memory != Some(0))
+    {
+        let own = &config.launch.persistence.as_ref()?.dir;
         let usable = volume.min(RealFs.free_space_bytes(existing).ok()? + size_bytes(own));
         // Beside an explicit limit, the files get what it leaves, but enough to work.
         let left = |explicit| available.saturating_sub(explicit).max(available / 8);
-        let wanted = usable.min(extensions.max_resident_memory.map_or(usable, left));
+        let wanted = usable.min(config.limits.max_resident_memory.map_or(usable, left));
         let (process, files) = Limit::within(available).share_with_files(wanted);
         RealFs::withhold(usable - files);
-        extensions.max_resident_memory.get_or_insert(process);
+        config.limits.max_resident_memory.get_or_insert(process);
         volume = files;
     }
-    let for_log = match is_in_memory || extensions.is_volatile {
+    let for_log = match is_in_memory || config.launch.is_volatile {
         true => volume.min(SMALL_VOLUME_BYTES),
         false => volume,
     };
@@ -51,18 +52,22 @@ pub(super) fn fit(settings: &mut Settings, flags: &Flags) -> Option<String> {
         _ => (for_log / 16).min(flags.max_memory_bytes.max(CACHE_LOG_MIN_BYTES)),
     };
     let storage = &mut config.storage;
+    let snapshot_log_bytes = storage
+        .snapshot_log_bytes
+        .as_mut()
+        .unwrap_or(&mut storage.default_log_bytes);
     for (key, value, bytes) in [
         ("MIN_FREE_SPACE", &mut storage.min_free_space, volume / 16),
-        ("SNAPSHOT_LOG_BYTES", &mut storage.snapshot_log_bytes, log_bytes),
+        ("SNAPSHOT_LOG_BYTES", snapshot_log_bytes, log_bytes),
         ("SEGMENT_SIZE", &mut storage.segment_size, log_bytes / 4),
     ] {
         if is_unset(&format!("RAFTLINE_STORAGE__{key}")) {
             *value = ((bytes / MIB).max(1) * MIB).min(*value);
         }
     }
-    extensions.bounds_cache_history = is_unset("RAFTLINE_STORAGE__HISTORY");
-    extensions.log_share_bytes = Some(volume / 4);
-    extensions.skips_feed_history = for_log <= SMALL_VOLUME_BYTES;
+    config.launch.bounds_cache_history = is_unset("RAFTLINE_STORAGE__HISTORY");
+    config.launch.log_share_bytes = Some(volume / 4);
+    config.launch.skips_feed_history = for_log <= SMALL_VOLUME_BYTES;
     // Two snapshots, and the log between them.
     (stores_data && flags.max_memory_bytes > volume / 3).then(|| {
         format!(

@@ -12,19 +12,19 @@ use anyhow::Result;
 use super::prepare::{ensure_stopped, is_single, lock, remove, rename};
 use super::settings::is_unset;
 use crate::cmd::warn;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::storage::{blank, owner, volatile};
 
 /// Turns syncing off if this node may. Returns the notice for the user.
-pub(super) fn configure(settings: &mut Settings) -> String {
-    let is_single = is_single(settings);
-    let (config, extensions) = (&mut settings.config, &mut settings.extensions);
+pub(super) fn configure(config: &mut Config) -> String {
+    let is_single = is_single(config);
     let dir = &config.node.data_dir;
-    let obstacle = if !is_single || !extensions.rejects_peers {
+    let obstacle = if !is_single || !config.launch.rejects_peers {
         "this node can have peers".into()
     } else if config.storage.fsync && !is_unset("RAFTLINE_STORAGE__FSYNC") {
         "RAFTLINE_STORAGE__FSYNC is set".into()
-    } else if extensions
+    } else if config
+        .launch
         .persistence
         .as_ref()
         .is_some_and(|saved| saved.dir == *dir)
@@ -34,11 +34,11 @@ pub(super) fn configure(settings: &mut Settings) -> String {
     } else if !matches!(dir.try_exists(), Ok(false)) && !volatile::is_marked(dir) {
         format!("{} may hold writes that were synced", dir.display())
     } else {
-        (config.storage.fsync, extensions.is_volatile) = (false, true);
+        (config.storage.fsync, config.launch.is_volatile) = (false, true);
         if is_unset("RAFTLINE_STORAGE__HISTORY") {
-            extensions.history = Some(Duration::ZERO);
+            config.storage.history = Some(Duration::ZERO);
         }
-        return match stores_nothing(settings) {
+        return match stores_nothing(config) {
             true => "persistence is off: the data is only in memory, and a restart loads the last save, if any",
             false => "persistence is off: writes wait for no sync. This data directory still stores the data, or its \
                       history, so it survives a restart. After a power failure, the node starts with older data or \
@@ -50,16 +50,16 @@ pub(super) fn configure(settings: &mut Settings) -> String {
 }
 
 /// Whether the node must start with a blank data directory. A history needs the log.
-pub(super) fn stores_nothing(settings: &Settings) -> bool {
-    let (dir, extensions) = (&settings.config.node.data_dir, &settings.extensions);
-    extensions.is_volatile
-        && extensions.history == Some(Duration::ZERO)
+pub(super) fn stores_nothing(config: &Config) -> bool {
+    let dir = &config.node.data_dir;
+    config.launch.is_volatile
+        && config.storage.history == Some(Duration::ZERO)
         && (!dir.exists() || blank::is_marked(dir))
 }
 
 /// A node that has been a cluster of its own does not wait to be added, although its data directory is blank.
-pub(super) fn found_again(settings: &mut Settings) {
-    let (node, cluster) = (&settings.config.node, &mut settings.config.cluster);
+pub(super) fn found_again(config: &mut Config) {
+    let (node, cluster) = (&config.node, &mut config.cluster);
     if blank::is_marked(&node.data_dir) && owner(&node.data_dir) == Some(node.id) {
         cluster.join = false;
     }
@@ -84,11 +84,11 @@ fn discard(dir: &Path) -> Result<()> {
 }
 
 /// Removes a volatile data directory that is corrupt, so that the node starts as it did the first time.
-pub(super) fn discard_if_corrupt(settings: &Settings) -> Result<()> {
-    if !settings.extensions.is_volatile {
+pub(super) fn discard_if_corrupt(config: &Config) -> Result<()> {
+    if !config.launch.is_volatile {
         return Ok(());
     }
-    let dir = &settings.config.node.data_dir;
+    let dir = &config.node.data_dir;
     remove(&dir.with_extension("discarded"))?;
     if let Some(corruption) = volatile::find_corruption(dir)? {
         warn(format_args!(

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -11,11 +12,10 @@ use anyhow::{Context, anyhow, ensure};
 use super::{DAY, MIB, each, elements, flag, span, string_if};
 use crate::base::text::to_utf8;
 use crate::client::{DEFAULT_USER, PasswordHash, Rule, User, changed_rights};
-use crate::config::Extensions;
-use crate::config::extensions::LOGIN_TIMEOUT;
 use crate::config::secret::{read_file, read_passwords};
 use crate::config::source::{Item, Source, Table};
-use crate::kv::{DATABASES_MAX, DbIndex};
+use crate::config::{Auth, LOGIN_TIMEOUT};
+use crate::kv::{DATABASES_MAX, DbIndex, StoredUser};
 
 const KEYS: [&str; 5] = [
     "users",
@@ -45,6 +45,24 @@ pub(crate) struct UserSources {
     are_rules_reviewed: bool,
 }
 
+impl Auth {
+    /// Replaces the rights and passwords of a user in `auth.users` with those from a file of Redis.
+    pub(crate) fn declare(&mut self, name: &str, declared: &Arc<StoredUser>) {
+        let users = self.users.iter_mut().flatten().chain(&mut self.sources.listed);
+        for user in users.filter(|user| user.name == name) {
+            user.declared = Some(Arc::clone(declared));
+        }
+    }
+
+    /// The users from files of Redis, by name.
+    pub(crate) fn declared(&self) -> BTreeMap<&str, &StoredUser> {
+        let users = self.users.iter().flatten();
+        users
+            .filter_map(|user| Some((user.name.as_str(), user.declared.as_deref()?)))
+            .collect()
+    }
+}
+
 impl UserSources {
     pub(crate) fn files(&self) -> Vec<PathBuf> {
         self.password_file
@@ -54,27 +72,22 @@ impl UserSources {
             .collect()
     }
 
-    /// Returns the listed users and those that the files hold now, and updates their limits.
-    pub(in crate::config) fn read(&self, extensions: &mut Extensions) -> anyhow::Result<Vec<User>> {
+    /// Returns the listed users and those that the files hold now, and updates the warnings about them.
+    pub(in crate::config) fn read(&self, warnings: &mut Vec<String>) -> anyhow::Result<Vec<User>> {
         let mut found = Found::default();
         for (user, number) in self.listed.iter().zip(1..) {
             found
                 .keys
                 .insert(user.name.clone(), format!("auth.users[{number}]"));
         }
-        extensions
-            .user_limits
-            .retain(|name, _| found.keys.contains_key(name));
         if let Some(path) = &self.password_file {
-            found
-                .add_default(path, extensions)
-                .context("auth.password_file")?;
+            found.add_default(path).context("auth.password_file")?;
         }
         found.users.extend_from_slice(&self.listed);
         if let Some(path) = &self.users_file {
-            found.add_file(path, extensions).context("auth.users_file")?;
+            found.add_file(path).context("auth.users_file")?;
         }
-        self.warn(&found.users, &mut extensions.warnings);
+        self.warn(&found.users, warnings);
         Ok(found.users)
     }
 
@@ -99,31 +112,34 @@ struct Found {
     keys: BTreeMap<String, String>,
 }
 
-/// Reads the users of all three keys that define some; `None` without the section.
-pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) -> Option<Vec<User>> {
+/// Reads the users of all three keys that define some.
+pub(in crate::config) fn auth(source: &mut Source, warnings: &mut Vec<String>) -> Auth {
     if !KEYS.iter().any(|key| source.has_section("auth", key)) {
-        return None;
+        return Auth {
+            users: None,
+            sources: UserSources::default(),
+            login_timeout: LOGIN_TIMEOUT,
+        };
     }
     let mut table = source.section("auth", &KEYS);
     let table = &mut table;
-    let timeout = span(
+    let login_timeout = span(
         source,
         table,
         "login_timeout",
         Duration::ZERO..=DAY,
         LOGIN_TIMEOUT,
     );
-    extensions.login_timeout = Some(timeout);
     let [list, users_file, password_file] =
         ["users", "users_file", "password_file"].map(|key| source.take(table, key));
     let has_file = users_file.is_some() || password_file.is_some();
     let mut found = Found::default();
     let password_file =
-        password_file.and_then(|item| with_file(source, &item, |path| found.add_default(path, extensions)));
+        password_file.and_then(|item| with_file(source, &item, |path| found.add_default(path)));
     let unlisted = found.users.len();
     match &list {
         Some(item) => {
-            if found.add_list(source, item, extensions) == Some(0) && !has_file {
+            if found.add_list(source, item) == Some(0) && !has_file {
                 let expected = "at least one user; omit [auth] to disable authentication";
                 source.reject_key("auth.users", "an empty list", expected);
             }
@@ -135,18 +151,19 @@ pub(in crate::config) fn auth(source: &mut Source, extensions: &mut Extensions) 
         }
     }
     let listed = found.users.iter().skip(unlisted).cloned().collect();
-    let users_file =
-        users_file.and_then(|item| with_file(source, &item, |path| found.add_file(path, extensions)));
-    extensions.user_sources = UserSources {
+    let users_file = users_file.and_then(|item| with_file(source, &item, |path| found.add_file(path)));
+    let sources = UserSources {
         listed,
         password_file,
         users_file,
         are_rules_reviewed: flag(source, table, "rules_reviewed", false),
     };
-    extensions
-        .user_sources
-        .warn(&found.users, &mut extensions.warnings);
-    Some(found.users)
+    sources.warn(&found.users, warnings);
+    Auth {
+        users: Some(found.users),
+        sources,
+        login_timeout,
+    }
 }
 
 /// Calls `read` with the file that an item names, reports each line of its error, and returns the path.
@@ -177,25 +194,20 @@ fn reject_special(path: &Path) -> anyhow::Result<()> {
 
 impl Found {
     /// Adds the user `default`, with all rights and the passwords in a file.
-    fn add_default(&mut self, path: &Path, extensions: &mut Extensions) -> anyhow::Result<()> {
+    fn add_default(&mut self, path: &Path) -> anyhow::Result<()> {
         reject_special(path)?;
         let (first, second) = read_passwords(path)?;
-        if let Some(second) = second {
-            let limits = extensions.user_limits.entry(DEFAULT_USER.into()).or_default();
-            limits.more_passwords = vec![PasswordHash::of(&second)];
-        }
+        let commands = Rule::parse("+all").into_iter().collect();
         self.users.push(User {
-            name: DEFAULT_USER.into(),
-            password: PasswordHash::of(&first),
-            keys: vec!["*".into()],
-            commands: Rule::parse("+all").into_iter().collect(),
+            more_passwords: second.iter().map(|second| PasswordHash::of(second)).collect(),
+            ..User::new(DEFAULT_USER, PasswordHash::of(&first), vec!["*".into()], commands)
         });
         self.keys.insert(DEFAULT_USER.into(), "auth.password_file".into());
         Ok(())
     }
 
     /// Adds the `auth.users` of another TOML file, which may have no other key.
-    fn add_file(&mut self, path: &Path, extensions: &mut Extensions) -> anyhow::Result<()> {
+    fn add_file(&mut self, path: &Path) -> anyhow::Result<()> {
         reject_special(path)?;
         let file = path.display().to_string();
         let text =
@@ -212,7 +224,7 @@ impl Found {
         let mut source = Source::new(&file, &text, [])?;
         let mut table = source.section("auth", &["users"]);
         let list = source.take(&mut table, "users");
-        let count = list.and_then(|item| self.add_list(&mut source, &item, extensions));
+        let count = list.and_then(|item| self.add_list(&mut source, &item));
         source.reject_unknown(&["auth"]);
         let mut problems = source.into_problems();
         if count.is_none_or(|count| count == 0 && self.users.is_empty()) {
@@ -223,10 +235,10 @@ impl Found {
     }
 
     /// Adds the valid users of a list, and returns its length.
-    fn add_list(&mut self, source: &mut Source, list: &Item, extensions: &mut Extensions) -> Option<usize> {
+    fn add_list(&mut self, source: &mut Source, list: &Item) -> Option<usize> {
         let items = source.list(list, USERS)?;
         for item in &items {
-            let Some(user) = user(source, item, extensions) else {
+            let Some(user) = user(source, item) else {
                 continue;
             };
             if let Some(other) = self.keys.insert(user.name.clone(), item.key.clone()) {
@@ -243,7 +255,7 @@ impl Found {
     }
 }
 
-fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option<User> {
+fn user(source: &mut Source, item: &Item) -> Option<User> {
     const NAME: &str = "a name of 1 to 64 printable ASCII characters without spaces";
     const KEY: &str = "a key pattern such as \"app/*\"";
     const COMMAND: &str = "+ or - followed by a category such as read, a command, or command|subcommand";
@@ -264,35 +276,26 @@ fn user(source: &mut Source, item: &Item, extensions: &mut Extensions) -> Option
     let commands = each(source, &mut table, "commands", COMMAND, |item| {
         Rule::parse(item.string()?)
     });
-    if let Some(item) = source.take(&mut table, "channels") {
-        let channels = elements(source, &item, "a channel pattern such as \"news.*\"", |item| {
+    let channels = source.take(&mut table, "channels").map(|item| {
+        elements(source, &item, "a channel pattern such as \"news.*\"", |item| {
             item.string().map(String::from)
-        });
-        extensions.user_limits.entry(name.clone()?).or_default().channels = Some(channels);
-    }
-    if let Some(item) = source.take(&mut table, "databases") {
+        })
+    });
+    let databases = source.take(&mut table, "databases").map(|item| {
         let expected = format!("a database number from 0 to {}", DATABASES_MAX - 1);
         let had_problems = source.has_problems();
         let databases = elements(source, &item, &expected, |item| DbIndex::new(item.integer()?));
         if databases.is_empty() && source.has_problems() == had_problems {
             source.reject(&item, "a list of at least one database number");
         }
-        extensions.user_limits.entry(name.clone()?).or_default().databases =
-            Some(databases.into_iter().collect());
-    }
+        databases.into_iter().collect()
+    });
     let (password, more) = hashes.split_first()?;
-    if !more.is_empty() {
-        extensions
-            .user_limits
-            .entry(name.clone()?)
-            .or_default()
-            .more_passwords = more.to_vec();
-    }
     Some(User {
-        name: name?,
-        password: *password,
-        keys,
-        commands,
+        channels,
+        databases,
+        more_passwords: more.to_vec(),
+        ..User::new(&name?, *password, keys, commands)
     })
 }
 
@@ -328,7 +331,7 @@ pub(crate) fn is_user_name(text: &str) -> bool {
 mod tests {
     use std::fs;
 
-    use crate::config::Settings;
+    use crate::config::Config;
 
     use super::*;
 
@@ -337,13 +340,13 @@ mod tests {
     const ROOT: &str = "4813494d137e1631bba301d5acab6e7bb7aa74ce1185d456565ef51d737677b2";
 
     /// Parses these lines of `[auth]`, beside a file `f` with this content.
-    fn parse(auth: &str, content: impl AsRef<[u8]>) -> Result<Settings, String> {
+    fn parse(auth: &str, content: impl AsRef<[u8]>) -> Result<Config, String> {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("f"), content).unwrap();
         let prefix = format!("{}/", directory.path().display());
         let text =
             format!("node = {{ id = 1, data_dir = '/nonexistent' }}\ncluster.join = true\n[auth]\n{auth}");
-        let parsed = Settings::parse(&format!("{prefix}c.toml"), &text, []);
+        let parsed = Config::parse(&format!("{prefix}c.toml"), &text, []);
         parsed.map_err(|error| error.to_string().replace(&prefix, ""))
     }
 
@@ -356,7 +359,7 @@ mod tests {
         let inline = table("default", &format!("'{SECRET}'")) + "keys = ['*']\ncommands = ['+all']";
         for content in ["secret", "secret\n", "\u{feff}secret\r\n"] {
             let from_file = parse("password_file = 'f'", content).unwrap();
-            assert_eq!(from_file.config, parse(&inline, "").unwrap().config);
+            assert_eq!(from_file.auth.users, parse(&inline, "").unwrap().auth.users);
         }
     }
 
@@ -367,8 +370,7 @@ mod tests {
         let expected = parse(&inline, "").unwrap();
         for content in ["secret\nroot", "\u{feff}secret\r\nroot\r\n\r\n"] {
             let from_file = parse("password_file = 'f'", content).unwrap();
-            assert_eq!(from_file.config, expected.config);
-            assert_eq!(from_file.extensions.user_limits, expected.extensions.user_limits);
+            assert_eq!(from_file.auth.users, expected.auth.users);
         }
     }
 
@@ -379,11 +381,10 @@ mod tests {
         let expected = parse(&format!("{own}{more}"), "").unwrap();
         for content in [more.clone(), format!("\u{feff}{}", more.replace('\n', "\r\n"))] {
             let from_file = parse(&format!("users_file = 'f'\n{own}"), content).unwrap();
-            assert_eq!(from_file.config, expected.config);
-            assert_eq!(from_file.extensions.user_limits, expected.extensions.user_limits);
+            assert_eq!(from_file.auth.users, expected.auth.users);
         }
         assert_eq!(
-            expected.config.users.unwrap()[1].password,
+            expected.auth.users.unwrap()[1].password,
             PasswordHash::of(b"secret")
         );
     }
@@ -398,7 +399,7 @@ mod tests {
              [auth]\npassword_file = 'p'\nusers_file = 'u'\n{}",
             limited("a")
         );
-        let start = || Settings::parse(directory.path().join("c.toml").to_str().unwrap(), &text, []).unwrap();
+        let start = || Config::parse(directory.path().join("c.toml").to_str().unwrap(), &text, []).unwrap();
         write("p", "old");
         write("u", &(limited("b") + &limited("c")));
         let before = start();
@@ -417,12 +418,7 @@ mod tests {
     fn only_an_explicit_empty_list_removes_the_last_user_of_the_file() {
         let auth = format!("users_file = 'f'\n{}", table("a", &format!("'{ROOT}'")));
         assert_eq!(
-            parse(&auth, "auth.users = []")
-                .unwrap()
-                .config
-                .users
-                .unwrap()
-                .len(),
+            parse(&auth, "auth.users = []").unwrap().auth.users.unwrap().len(),
             1
         );
         for content in ["", "# [[auth.users]]"] {
@@ -433,13 +429,13 @@ mod tests {
     #[test]
     fn a_user_can_have_several_hashes() {
         let parse = |hashes: &str| parse(&table("a", &format!("[{hashes}]")), "");
-        let settings = parse(&format!("'{SECRET}', '{ROOT}'")).unwrap();
+        let config = parse(&format!("'{SECRET}', '{ROOT}'")).unwrap();
         assert_eq!(
-            settings.config.users.unwrap()[0].password,
+            config.auth.users.as_ref().unwrap()[0].password,
             PasswordHash::of(b"secret")
         );
         assert_eq!(
-            settings.extensions.user_limits["a"].more_passwords,
+            config.auth.users.unwrap()[0].more_passwords,
             [PasswordHash::of(b"root")]
         );
         for (hashes, expected) in [
@@ -507,7 +503,7 @@ mod tests {
     #[test]
     fn a_misspelled_variable_does_not_leave_the_node_open() {
         let variable = ("RAFTLINE_AUTH_PASSWORD_FILE".into(), "f".into());
-        let error = Settings::parse(
+        let error = Config::parse(
             "c.toml",
             "node.id = 1\nnode.data_dir = '/nonexistent'\ncluster.join = true",
             [variable],

@@ -12,7 +12,7 @@ use super::content::{Content, Found};
 use super::nosave::mark_path;
 use super::record::{Record, generations};
 use crate::base::platform::purge;
-use crate::config::{Config, Extensions, Persistence};
+use crate::config::{Config, Persistence};
 use crate::kv::{ExpireDue, LogEntry, Store};
 use crate::node::read_snapshot;
 use crate::raft::{Entry, Payload};
@@ -181,8 +181,8 @@ fn is_explained(
 }
 
 /// Whether the configuration is that of a single node. `RAFT ADD` may still have given it peers.
-pub(crate) fn is_configured_single(config: &Config, extensions: &Extensions) -> bool {
-    !config.cluster.join && !extensions.auto_join && config.cluster.members.len() <= 1
+pub(crate) fn is_configured_single(config: &Config) -> bool {
+    !config.cluster.join && !config.cluster.auto_join && config.cluster.members.len() <= 1
 }
 
 /// What the next state [inherits](Store::inherit) from this data directory.

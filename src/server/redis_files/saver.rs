@@ -28,7 +28,7 @@ use super::replace::Replacement;
 use super::watch::Watch;
 use crate::base::lock;
 use crate::client::{SaveRequest, Service};
-use crate::config::{Config, Extensions, Persistence};
+use crate::config::{Config, Persistence};
 use crate::kv::{DataVersion, Import, Reply};
 use crate::node::{HeldView, Node, NodeError, Operation, Outcome, ReadMode, Rescue, Task, yield_to_requests};
 use crate::storage::volatile;
@@ -88,17 +88,12 @@ enum Cause {
 
 impl Saver {
     /// Returns `None` unless the node runs as `redis-server`.
-    pub(in crate::server) fn new(
-        config: &Config,
-        extensions: &Extensions,
-        node: &Node,
-        service: &Arc<Service>,
-    ) -> Option<Arc<Saver>> {
-        let persistence = extensions.persistence.clone()?;
+    pub(in crate::server) fn new(config: &Config, node: &Node, service: &Arc<Service>) -> Option<Arc<Saver>> {
+        let persistence = config.launch.persistence.clone()?;
         lock(&service.saves.rules).clone_from(&persistence.save);
         let requests = service
             .saves
-            .write_files(persistence.appendonly, extensions.is_volatile);
+            .write_files(persistence.appendonly, config.launch.is_volatile);
         service.saves.set_valkey(persistence.is_valkey);
         service
             .saves
@@ -111,7 +106,7 @@ impl Saver {
             node: node.clone(),
             service: Arc::clone(service),
             has_started: AtomicBool::new(false),
-            is_configured_single: is_configured_single(config, extensions),
+            is_configured_single: is_configured_single(config),
             interrupt: stop.child_token().into(),
             stop,
             shutdown: OnceLock::new(),

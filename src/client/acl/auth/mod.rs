@@ -41,23 +41,31 @@ pub struct User {
     pub keys: Vec<String>,
     /// Its command rules. The last matching rule applies; a command that matches none is rejected.
     pub commands: Vec<Rule>,
-}
-
-/// The settings of a user that [`User`] cannot hold, because its fields are frozen.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct UserLimits {
     /// The patterns of its channels. `None` gives it its key patterns.
     pub(crate) channels: Option<Vec<String>>,
     /// Its databases, at least one. `None` gives it all.
     pub(crate) databases: Option<BTreeSet<DbIndex>>,
-    /// The passwords that work besides [`User::password`].
+    /// The passwords that work besides `password`.
     pub(crate) more_passwords: Vec<PasswordHash>,
-    /// A user from a file of Redis. It replaces all of [`User`] but the name.
+    /// A user from a file of Redis. It replaces all other fields but the name.
     pub(crate) declared: Option<Arc<StoredUser>>,
 }
 
-/// By user name. A user without an entry has the defaults.
-pub(crate) type LimitsByUser = BTreeMap<String, UserLimits>;
+impl User {
+    /// A user with one password, in all databases, whose channels follow its keys.
+    pub(crate) fn new(name: &str, password: PasswordHash, keys: Vec<String>, commands: Vec<Rule>) -> User {
+        User {
+            name: name.into(),
+            password,
+            keys,
+            commands,
+            channels: None,
+            databases: None,
+            more_passwords: Vec::new(),
+            declared: None,
+        }
+    }
+}
 
 /// The users of a node, shared by all connections.
 #[derive(Debug, Default)]
@@ -94,7 +102,7 @@ pub(super) struct Account {
     verifiers: Vec<Arc<Verifier>>,
     /// `None` for a user from the configuration.
     stored: Option<Arc<StoredUser>>,
-    /// See [`UserLimits::declared`].
+    /// See [`User::declared`].
     pub(super) declared: Option<Arc<StoredUser>>,
     /// Whether CONFIG SET has changed its password, which logs out no connection.
     keeps_logins: bool,
@@ -130,16 +138,11 @@ impl Users {
 
     /// Replaces all users of the configuration.
     pub(crate) fn replace(&self, users: Option<Vec<User>>) {
-        self.replace_with(users, &LimitsByUser::new());
-    }
-
-    pub(crate) fn replace_with(&self, users: Option<Vec<User>>, limits: &LimitsByUser) {
         let mut directory = lock(&self.directory);
         let before = directory.configured.take().unwrap_or_default();
         let account = |user: User| {
-            let limits = limits.get(&user.name).cloned().unwrap_or_default();
             let before = before.iter().find(|account| account.name == user.name);
-            if let Some(declared) = limits.declared {
+            if let Some(declared) = user.declared {
                 let mut account = self.compile(user.name, rights_of(&declared), hashes_of(&declared), before);
                 account.declared = Some(declared);
                 return Arc::new(account);
@@ -147,11 +150,11 @@ impl Users {
             let rights = Rights {
                 keys: user.keys,
                 partial_keys: Vec::new(),
-                channels: limits.channels,
-                databases: limits.databases,
+                channels: user.channels,
+                databases: user.databases,
                 commands: user.commands,
             };
-            let hashes = [user.password].into_iter().chain(limits.more_passwords);
+            let hashes = [user.password].into_iter().chain(user.more_passwords);
             Arc::new(self.compile(user.name, rights, hashes, before))
         };
         directory.configured = users.map(|users| users.into_iter().map(account).collect());
@@ -642,12 +645,13 @@ mod tests {
     use super::*;
 
     fn user(name: &str, password: &str) -> User {
-        User {
-            name: name.into(),
-            password: PasswordHash::of(password.as_bytes()),
-            keys: vec!["*".into()],
-            commands: vec![Rule::parse("+read").unwrap()],
-        }
+        let commands = vec![Rule::parse("+read").unwrap()];
+        User::new(
+            name,
+            PasswordHash::of(password.as_bytes()),
+            vec!["*".into()],
+            commands,
+        )
     }
 
     fn login(user: &'static str, password: &str) -> Login {
@@ -683,11 +687,11 @@ mod tests {
         let users = Arc::new(Users::new(Some(vec![user("a", "old")])));
         let (mut old, mut new) = (Access::new(Arc::clone(&users)), Access::new(Arc::clone(&users)));
         old.log_in(&login("a", "old")).unwrap();
-        let limits = UserLimits {
+        let both = User {
             more_passwords: vec![PasswordHash::of(b"new")],
-            ..UserLimits::default()
+            ..user("a", "old")
         };
-        users.replace_with(Some(vec![user("a", "old")]), &[("a".into(), limits)].into());
+        users.replace(Some(vec![both]));
         new.log_in(&login("a", "new")).unwrap();
         assert!(!old.refresh() && !new.refresh());
         users.replace(Some(vec![user("a", "new")]));

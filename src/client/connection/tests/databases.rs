@@ -1,15 +1,14 @@
 //! What reaches a connection from other databases. `tests/transcripts/databases.txt` has the commands themselves.
 
 use super::*;
-use crate::client::LimitsByUser;
 use crate::kv::{Code, DbIndex};
 
 /// `app` may run every command on every key, in databases 1 and 2.
 fn fake_with_limited_user() -> Fake {
-    let (fake, mut users, mut limits) = (fake_with_users(), users(), LimitsByUser::new());
+    let (fake, mut users) = (fake_with_users(), users());
     (users[0].keys, users[0].commands) = (users[1].keys.clone(), users[1].commands.clone());
-    limits.entry("app".into()).or_default().databases = Some([1, 2].map(|n| DbIndex::new(n).unwrap()).into());
-    fake.service.set_users_and_limits(Some(users), &limits);
+    users[0].databases = Some([1, 2].map(|n| DbIndex::new(n).unwrap()).into());
+    fake.service.set_users(Some(users));
     fake
 }
 

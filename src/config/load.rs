@@ -1,42 +1,32 @@
-//! Loads the complete configuration from a file and the environment.
+//! Loads the configuration from a file and the environment.
 
 use std::fs::File;
 use std::path::Path;
 
 use super::source::{Source, is_key_variable};
-use super::{Config, ConfigError, Extensions, check, read};
+use super::{Config, ConfigError, check, read};
 use crate::base::limits::CONFIGURATION_MAX_BYTES;
 use crate::base::text;
 
-/// The complete configuration of a node.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct Settings {
-    /// The core keys. This set is fixed.
-    pub config: Config,
-    /// All other keys.
-    pub extensions: Extensions,
-}
-
-impl Settings {
+impl Config {
     /// Reads `path` and the `RAFTLINE_SECTION__KEY` variables of this process.
     ///
     /// # Errors
     /// The file cannot be read, or it or a variable is invalid.
-    pub fn load(path: &Path) -> Result<Settings, ConfigError> {
+    pub fn load(path: &Path) -> Result<Config, ConfigError> {
         let error_of = |problem| ConfigError {
             problems: vec![format!("{}{problem}", path.display())],
         };
         let bytes = File::open(path).and_then(|file| text::read(file, CONFIGURATION_MAX_BYTES));
         let bytes = bytes.map_err(|error| error_of(format!(": cannot read the file: {error}")))?;
         let text = text::to_utf8(bytes).map_err(|error| error_of(format!(":{error}")))?;
-        Settings::with_environment(&path.display().to_string(), &text)
+        Config::with_environment(&path.display().to_string(), &text)
     }
 
     /// Reads the variables of this process alone. `alternative` names the arguments to give if there are none.
-    pub(crate) fn from_environment(alternative: &str) -> Result<Settings, ConfigError> {
+    pub(crate) fn from_environment(alternative: &str) -> Result<Config, ConfigError> {
         if std::env::vars_os().any(|(name, _)| name.to_str().is_some_and(is_key_variable)) {
-            return Settings::with_environment("environment", "");
+            return Config::with_environment("environment", "");
         }
         let problem = format!("no configuration: give {alternative}, or set RAFTLINE_SECTION__KEY variables");
         Err(ConfigError {
@@ -45,17 +35,17 @@ impl Settings {
     }
 
     /// Parses `text` and the variables of this process.
-    pub(crate) fn with_environment(file: &str, text: &str) -> Result<Settings, ConfigError> {
-        Settings::parse(file, text, variables())
+    pub(crate) fn with_environment(file: &str, text: &str) -> Result<Config, ConfigError> {
+        Config::parse(file, text, variables())
     }
 
-    /// These settings, with the users that the files of `[auth]` hold now.
-    pub(crate) fn with_current_users(&self) -> anyhow::Result<Settings> {
-        let (mut settings, sources) = (self.clone(), &self.extensions.user_sources);
+    /// This configuration, with the users that the files of `[auth]` hold now.
+    pub(crate) fn with_current_users(&self) -> anyhow::Result<Config> {
+        let (mut config, sources) = (self.clone(), &self.auth.sources);
         if !sources.files().is_empty() {
-            settings.config.users = Some(sources.read(&mut settings.extensions)?);
+            config.auth.users = Some(sources.read(&mut config.value_warnings)?);
         }
-        Ok(settings)
+        Ok(config)
     }
 
     /// Parses `text` and the `RAFTLINE_SECTION__KEY` variables in `environment`. `file` is the name used in errors.
@@ -66,26 +56,18 @@ impl Settings {
         file: &str,
         text: &str,
         environment: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<Settings, ConfigError> {
+    ) -> Result<Config, ConfigError> {
         let mut source = Source::new(file, text, environment)?;
-        let mut extensions = Extensions::default();
-        let mut config = read::config(&mut source, &mut extensions);
+        let mut config = read::config(&mut source);
         if let Some(config) = &mut config {
-            read::confine_listeners(&source, config, &extensions);
-            check::config(&mut source, config, &extensions);
+            read::confine_listeners(&source, config);
+            check::config(&mut source, config);
         }
         let problems = source.into_problems();
         match config {
-            Some(config) if problems.is_empty() => Ok(Settings { config, extensions }),
+            Some(config) if problems.is_empty() => Ok(config),
             _ => Err(ConfigError { problems }),
         }
-    }
-
-    /// The sections and keys that differ in `newer` and take effect only after a restart.
-    pub fn needs_restart(&self, newer: &Settings) -> Vec<&'static str> {
-        let mut changed = self.config.needs_restart(&newer.config);
-        changed.extend(self.extensions.needs_restart(&newer.extensions));
-        changed
     }
 }
 
@@ -95,24 +77,13 @@ fn variables() -> impl Iterator<Item = (String, String)> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
 }
 
-/// Gives the remaining keys their defaults.
-impl From<Config> for Settings {
-    fn from(config: Config) -> Settings {
-        let extensions = Extensions {
-            is_log_size_set: config.storage.snapshot_log_bytes != read::SNAPSHOT_LOG_BYTES,
-            ..Extensions::default()
-        };
-        Settings { config, extensions }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn an_endless_file_is_rejected() {
-        let error = Settings::load(Path::new("/dev/zero")).unwrap_err();
+        let error = Config::load(Path::new("/dev/zero")).unwrap_err();
         assert!(error.to_string().contains("larger than 16MiB"), "{error}");
     }
 
@@ -129,9 +100,9 @@ mod tests {
                  listen = {{ client = '127.0.0.1:1', peer = '127.0.0.1:2' }}
                  cluster = {{ join = true, delivery = 'at-least-once', delivery_except = {value} }}"
             );
-            let extensions = Settings::parse("file", &text, []).unwrap().extensions;
-            assert_eq!(extensions.delivery.unwrap().except.unwrap(), patterns);
-            assert_eq!(extensions.warnings.len(), warnings, "{value}");
+            let config = Config::parse("file", &text, []).unwrap();
+            assert_eq!(config.cluster.delivery.unwrap().except.unwrap(), patterns);
+            assert_eq!(config.value_warnings.len(), warnings, "{value}");
         }
     }
 }
