@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::admin;
 use crate::base::escape::excerpt;
 use crate::base::platform;
-use crate::node::{Node, Operation, Outcome, Status};
+use crate::node::{Node, Outcome, Status, Task};
 
 /// How long a cluster that has never had a leader may take to elect one before its nodes report READY anyway.
 const FORMING_GRACE: Duration = Duration::from_secs(2);
@@ -234,7 +234,7 @@ fn send(states: &[NotifyState<'_>]) -> io::Result<()> {
 }
 
 async fn fetch_status(node: &Node) -> Option<Box<Status>> {
-    match tokio::time::timeout(PROBE_TIMEOUT, node.ask(Operation::Status)).await {
+    match tokio::time::timeout(PROBE_TIMEOUT, node.ask(Task::Status)).await {
         Ok(Some(Outcome::Status(status))) => Some(status),
         _ => None,
     }

@@ -10,11 +10,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{self, Ends, Service};
-use crate::kv::{Blocking, History, LogEntry, Reply, ReturnPopped, SettleOffer, Statement, Store};
+use crate::kv::{
+    Blocking, Command, DbIndex, History, LogEntry, Reply, ReturnPopped, SettleOffer, Statement, Store,
+};
 pub use crate::net::send_queue::SendQueue;
 use crate::node::engine::Start;
 pub use crate::node::engine::{Done, Engine, EngineHost, Exit, Inputs, JoinInput};
-use crate::node::{Joining, Limit, MachineOptions, Node, Now, Queue, RedisMode, Replica, Settings, Summary};
+use crate::node::{
+    Answers, Joining, Limit, MachineOptions, Node, Now, Queue, ReadMode, RedisMode, Replica, Settings, Stamp,
+    Summary, Task, Tasks,
+};
 pub use crate::proxy::{Close, Discovery, Leader, LinkError, Outage, Relay, Step};
 use crate::raft::{NodeId, Raft, Ticks};
 use crate::storage::{HistoryExtent, Point};
@@ -88,6 +93,22 @@ pub fn has_requests(queue: &Queue) -> bool {
 /// Moves the submissions to the inputs of the next iteration.
 pub fn take_requests(queue: &mut Queue, inputs: &mut Inputs) {
     queue.drain(inputs);
+}
+
+/// Asks for the changes after a revision that the node has applied. Returns `false` if its queue is full or closed.
+pub fn request_feed(node: &Node, prefix: Bytes, from: u64, answers: Answers) -> bool {
+    let (db, from, mode) = (DbIndex::ZERO, Some(from), ReadMode::Stale);
+    let requests = vec![(
+        0,
+        Task::Feed {
+            db,
+            prefix,
+            from,
+            mode,
+        },
+    )];
+    node.submit_tasks(Tasks::new(requests, answers, Stamp::default()))
+        .is_ok()
 }
 
 /// Closes the queue of an engine that has stopped, and rejects the requests that remain.
@@ -200,6 +221,11 @@ pub fn open_offers(store: &Store) -> impl Iterator<Item = OpenOffer> {
             reply,
             command,
         })
+}
+
+/// The command of an entry, or the only write of its script.
+pub fn command_of(entry: &LogEntry) -> Option<Command> {
+    entry.command().or_else(|| entry.script_command())
 }
 
 /// Whether the entry delivers an offer. Any other entry that ends one undoes it.

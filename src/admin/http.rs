@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::kv::Reply as KvReply;
-use crate::node::{ClusterView, Cursors, Inspection, Node, Operation, Outcome, Status};
+use crate::node::{ClusterView, Cursors, Inspection, Node, Outcome, Status, Task};
 
 use super::Metrics;
 use super::console::{Hosts, Source, Viewers, asset, check_origin, last_event_id, read_json};
@@ -183,7 +183,7 @@ impl Admin {
 
     /// The node's status, or a line that says why it is unavailable.
     async fn status(&self) -> Result<Box<Status>, String> {
-        match timeout(self.patience, self.node.ask(Operation::Status)).await {
+        match timeout(self.patience, self.node.ask(Task::Status)).await {
             Ok(Some(Outcome::Status(status))) => Ok(status),
             // The node is still loading its data directory.
             Ok(Some(Outcome::Reply(KvReply::Error(error)))) => Err(format!("{error}\n")),
@@ -216,17 +216,16 @@ mod tests {
         let is_loading = matches!(&reply, Some(KvReply::Error(error)) if error.code == Code::Loading);
         tokio::spawn(async move {
             let mut held = Vec::new();
-            while let Some(submission) = queue.recv().await {
-                for request in submission.requests {
-                    let outcome = match (&request.operation, &reply) {
-                        (Operation::Status, _) if !is_loading => Outcome::Status(Box::default()),
+            while let Some(submission) = queue.recv_tasks().await {
+                for (ticket, task) in submission.requests {
+                    let outcome = match (&task, &reply) {
+                        (Task::Status, _) if !is_loading => Outcome::Status(Box::default()),
                         (_, Some(reply)) => Outcome::Reply(reply.clone()),
                         (_, None) => {
                             held.push(submission.answers.clone());
                             continue;
                         }
                     };
-                    let ticket = request.ticket;
                     let at = Stamp::default();
                     submission.answers.send(Answer { ticket, outcome, at }).ok();
                 }

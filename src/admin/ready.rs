@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::kv::{self, Query, Reply};
-use crate::node::{Node, Operation, Outcome, ReadMode};
+use crate::kv::{self, Reply};
+use crate::node::{Node, Outcome, ReadMode, Task};
 
 /// Why a node cannot serve linearizable reads at the moment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum NotReady {
 /// # Errors
 /// The node cannot serve such reads now.
 pub async fn probe(node: &Node, patience: Duration) -> Result<(), NotReady> {
-    let read = node.ask(Operation::Query(Query::BARRIER, ReadMode::Quorum));
+    let read = node.ask(Task::barrier(ReadMode::Quorum));
     match timeout(patience, read).await {
         Err(_) => Err(NotReady::Late(patience)),
         Ok(Some(Outcome::Reply(Reply::Error(error)))) => Err(NotReady::Refused(error)),

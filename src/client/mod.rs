@@ -30,7 +30,6 @@
 mod acl;
 mod census;
 mod commands;
-mod compat;
 mod connection;
 mod discovery;
 mod introspection;
@@ -56,8 +55,6 @@ pub(crate) use commands::renames::rename_command;
 pub(crate) use commands::request_keys;
 pub(crate) use commands::secrets::has_secret;
 pub(crate) use commands::{changes_all_keys, concerns_all_shards};
-#[doc(hidden)]
-pub use compat::deterministic_service;
 pub use connection::{Ends, serve_connection};
 pub(crate) use connection::{StreamHooks, finish_serving, serve_stream};
 pub(crate) use introspection::config::{Directives, parse_save_rules};

@@ -21,11 +21,9 @@
 //! | `replica` | Dispatches requests and events to the parts, and applies entries |
 //! | `engine` | One iteration: its inputs, and the facts and limits that it publishes to connections |
 //! | `runtime` | Startup, the driver, the production `Host` and threads |
-//! | `compat` | Released items that the server no longer uses |
 
 mod api;
 mod cluster;
-mod compat;
 mod context;
 mod diagnostics;
 pub(crate) mod engine;
@@ -44,8 +42,8 @@ mod snapshot;
 #[cfg(test)]
 pub(crate) use self::{api::Views, feeds::Feeds, runtime::reply_loading, scripts::effects_of};
 pub use api::{
-    Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Operation, Outcome, ReadMode,
-    Request, Role, Stage, Stages, Stamp, Status, Submission, Versions,
+    Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Outcome, ReadMode, Role, Stage,
+    Stages, Stamp, Status, Versions,
 };
 pub(crate) use api::{
     Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Protection, RedisMode, Rescue, Resources,
@@ -53,8 +51,6 @@ pub(crate) use api::{
 pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
 pub(crate) use cluster::{ClusterClients, Replication, ShardMap, is_announcement, uncovered};
-#[doc(hidden)]
-pub use compat::{AnyBatch, AnyOperation};
 pub use context::{
     APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
 };
@@ -67,18 +63,16 @@ pub(crate) use feeds::{
     StaleReader, Subscription, TopicKind, TopicQuery,
 };
 pub(crate) use links::{OpenLink, Recovered};
-#[doc(hidden)]
 pub use membership::{JoinAction, Joining};
 pub(crate) use memory::{
     Account, Ledger, Limit, MemoryState, Recency, Reservation, eviction_target, max_memory_for,
 };
-pub use replica::{Replica, Replica as Machine, UnreadableEntry};
+pub use replica::{Replica, UnreadableEntry};
 pub(crate) use runtime::{
     CensusCall, Faults, announce_leader, is_stopping, link_shards, share_cluster_clients,
 };
 pub use runtime::{
-    Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, run_with, stopping,
-    yield_to_requests,
+    Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, stopping, yield_to_requests,
 };
 pub(crate) use scripts::{Report, ServerRequest, is_known_to_scripts, script_reruns};
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

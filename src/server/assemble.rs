@@ -133,7 +133,7 @@ fn node_runner(
             tokio::spawn(stop.clone().run_until_cancelled_owned(watch));
         }
         settings.snapshot_state = state;
-        node::run_with(options, settings, peer, queue, stop, started).boxed()
+        node::run(options, settings, peer, queue, stop, started).boxed()
     })
 }
 

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::admin::probe;
 use crate::client::{Service, config_set_task};
 use crate::kv::{Code, DbIndex, Policy, Reply, Store};
-use crate::node::{Node, NodeError, Operation, Outcome, Queue, is_stopping};
+use crate::node::{Node, NodeError, Outcome, Queue, Task, is_stopping};
 
 /// Redis replies `LOADING` only during a long load, so some programs expect PONG at once. Connections wait this long.
 const QUICK_START: Duration = Duration::from_millis(100);
@@ -118,7 +118,7 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
     loop {
         match service
             .node()
-            .perform(config_set_task(service, &pairs, DbIndex::ZERO)?)
+            .ask(config_set_task(service, &pairs, DbIndex::ZERO)?)
             .await
         {
             Some(Outcome::Reply(Reply::Error(error))) => match error.code {
@@ -137,7 +137,7 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    service.node().ask(Operation::Status).await;
+    service.node().ask(Task::Status).await;
     if pairs.contains(&("maxmemory-policy".into(), Policy::NoEviction.name().into()))
         && let Some(policy) = service.node().protection().eviction_policy
     {
@@ -150,7 +150,7 @@ async fn complete(service: &Service, change: Option<Change>) -> Result<()> {
 async fn until_serving(node: &Node) -> bool {
     let mut last_index = None;
     loop {
-        if let Some(Outcome::Status(status)) = node.ask(Operation::Status).await {
+        if let Some(Outcome::Status(status)) = node.ask(Task::Status).await {
             if status.members.len() != 1 || node.availability().rejects_all() {
                 return false;
             }

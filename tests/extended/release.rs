@@ -3,7 +3,6 @@
 //! `.ci/release-checks` builds the binaries, as `raftline-VERSION`, in the directory that `RAFTLINE_RELEASES` names.
 //! Without them, only the tests of [`stored`] data run.
 
-mod hidden_api;
 mod members;
 mod scenes;
 mod state;

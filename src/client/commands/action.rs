@@ -13,7 +13,7 @@ use crate::client::protocol::reply::Response;
 use crate::kv::{
     Blocking, DbIndex, Describe, Error, Expansion, KeyListing, Mutation, RangeRead, Read, ScanStep, Scope,
 };
-use crate::node::{Operation, ReadMode, ServerRequest, Task, TopicKind, TopicQuery};
+use crate::node::{ReadMode, ServerRequest, Task, TopicKind, TopicQuery};
 
 /// A parsed request. No variant is larger than a write, because every request is moved several times.
 #[derive(Debug)]
@@ -255,10 +255,6 @@ pub(crate) enum LibraryField {
 }
 
 impl Action {
-    pub(super) fn operate(operation: Operation) -> Action {
-        Action::Operate(operation.into())
-    }
-
     pub(in crate::client) fn page(page: Page) -> Action {
         Action::Local(Local::Page(page))
     }

@@ -4,7 +4,7 @@ use crate::base::address::{is_address, is_unspecified};
 use crate::base::slot::SlotRange;
 use crate::kv::flag::*;
 use crate::kv::{Error, Fence, Write};
-use crate::node::{Inspection, MembershipChange, Operation, Rescue, Task};
+use crate::node::{Inspection, MembershipChange, Rescue, Task};
 use crate::raft::{Addresses, NodeId};
 
 use super::administration::Administration;
@@ -66,12 +66,12 @@ const SUBCOMMANDS: &[CommandSpec] = &[
             "compares the state of all nodes at one index; returns +OK if they match, otherwise the nodes that \
              differ",
         )
-        .parser(|_| Ok(Action::operate(Operation::Verify))),
+        .parser(|_| Ok(Action::Operate(Task::Verify))),
     subcommand("REBUILD", 2)
         .summary(
             "marks this node for a rebuild and stops it; after a restart it resyncs all data from the other nodes",
         )
-        .parser(|_| Ok(Action::operate(Operation::Rebuild))),
+        .parser(|_| Ok(Action::Operate(Task::Rebuild))),
     subcommand("TRANSFER", -2)
         .syntax("[id]")
         .summary(
@@ -80,7 +80,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .parser(transfer),
     subcommand("SNAPSHOT", 2)
         .summary("writes a snapshot on this node and compacts its log; returns +OK when done")
-        .parser(|_| Ok(Action::operate(Operation::Snapshot))),
+        .parser(|_| Ok(Action::Operate(Task::Snapshot))),
     subcommand("BACKUP", -2)
         .syntax("[STALE|POSITION|DELETIONS|FILES directory|READ file offset length]")
         .summary(
@@ -120,7 +120,7 @@ fn transfer(args: &Args<'_>) -> Result<Action, Error> {
         3 => Some(id(args)?),
         _ => return Err(args.wrong_subcommand_arity()),
     };
-    Ok(Action::operate(Operation::Transfer(target)))
+    Ok(Action::Operate(Task::Transfer(target)))
 }
 
 fn backup(args: &Args<'_>) -> Result<Action, Error> {
@@ -170,7 +170,7 @@ fn events(args: &Args<'_>) -> Result<Action, Error> {
 }
 
 fn change(change: MembershipChange) -> Action {
-    Action::operate(Operation::Change(change))
+    Action::Operate(Task::Change(change))
 }
 
 /// RAFT ADD id peer client [VOTER].

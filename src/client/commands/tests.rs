@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::kv::{Command, Condition, ExpireCondition, Moment, SetAnswer, SetExpiry};
-use crate::node::{MembershipChange, Operation, Task};
+use crate::node::{MembershipChange, Task};
 use crate::raft::{Addresses, NodeId};
 
 fn request(line: &str) -> Result<Action, Error> {
@@ -110,7 +110,7 @@ fn the_arity_is_checked_as_in_redis() {
 #[test]
 fn raft_accepts_membership_changes() {
     let operation = |line: &str| match request(line).unwrap() {
-        Action::Operate(Task::Base(operation)) => *operation,
+        Action::Operate(task) => task,
         other => panic!("{other:?}"),
     };
     let add = |voter| {
@@ -119,21 +119,21 @@ fn raft_accepts_membership_changes() {
             client: "[::1]:7238".into(),
         };
         let id = NodeId(4);
-        Operation::Change(MembershipChange::Add { id, addresses, voter })
+        Task::Change(MembershipChange::Add { id, addresses, voter })
     };
     assert_eq!(operation("RAFT ADD 4 h4:7239 [::1]:7238"), add(false));
     assert_eq!(operation("raft add 4 h4:7239 [::1]:7238 voter"), add(true));
     assert_eq!(
         operation("RAFT PROMOTE 4"),
-        Operation::Change(MembershipChange::Promote(NodeId(4)))
+        Task::Change(MembershipChange::Promote(NodeId(4)))
     );
     assert_eq!(
         operation("RAFT REMOVE 4"),
-        Operation::Change(MembershipChange::Remove(NodeId(4)))
+        Task::Change(MembershipChange::Remove(NodeId(4)))
     );
-    assert_eq!(operation("RAFT TRANSFER 4"), Operation::Transfer(Some(NodeId(4))));
-    assert_eq!(operation("RAFT VERIFY"), Operation::Verify);
-    assert_eq!(operation("RAFT REBUILD"), Operation::Rebuild);
+    assert_eq!(operation("RAFT TRANSFER 4"), Task::Transfer(Some(NodeId(4))));
+    assert_eq!(operation("RAFT VERIFY"), Task::Verify);
+    assert_eq!(operation("RAFT REBUILD"), Task::Rebuild);
 }
 
 #[test]

@@ -771,8 +771,8 @@ async fn a_rejected_exec_ends_its_transaction() {
 async fn info_says_that_the_node_is_loading() {
     let (node, mut queue) = Node::channel(16);
     let loading = async move {
-        while let Some(submission) = queue.recv().await {
-            reply_loading(submission.into());
+        while let Some(submission) = queue.recv_tasks().await {
+            reply_loading(submission);
         }
     };
     let mut fake = fake();

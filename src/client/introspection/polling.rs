@@ -12,7 +12,7 @@ use crate::client::commands::discovery::Discovery;
 use crate::client::discovery::Topology;
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Client;
-use crate::node::{Node, Operation, Outcome, RedisMode, Replication, Status, Task};
+use crate::node::{Node, Outcome, RedisMode, Replication, Status, Task};
 use crate::raft::Index;
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -66,7 +66,7 @@ pub(crate) async fn settle(
 
 /// `None` if the node is overloaded or has stopped.
 async fn current_status(node: &Node) -> Option<Box<Status>> {
-    match node.ask(Operation::Status).await? {
+    match node.ask(Task::Status).await? {
         Outcome::Status(status) => Some(status),
         _ => None,
     }
@@ -101,7 +101,7 @@ async fn await_shards(node: &Node) {
 /// Updates `known` until `wanted` followers, or all responsive ones, have stored what was committed at the start, and
 /// have applied it unless only `is_synced` counts.
 async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i64) -> Option<()> {
-    let ask = async |task| match node.perform(task).await? {
+    let ask = async |task| match node.ask(task).await? {
         Outcome::Reply(reply) => Replication::from_reply(&reply),
         _ => None,
     };

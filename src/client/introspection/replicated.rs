@@ -18,7 +18,7 @@ use crate::kv::{
     GetRedeliverKeys, Mutation, Policy, Read, ReplaceMemoryLimit, ReplicatedSettings, Reply, SetDelivery,
     SetEviction, Statement, View, Write,
 };
-use crate::node::{Operation, ReadMode, Task};
+use crate::node::{ReadMode, Task};
 
 struct Setting {
     name: &'static str,
@@ -219,7 +219,7 @@ pub(crate) fn get_task(service: &Service, patterns: &[Vec<u8>], db: DbIndex, mod
         true => return Task::Settings(db, mode),
         false => mode,
     };
-    Task::in_database(db, Operation::View(mode))
+    Task::View(db, mode)
 }
 
 /// The reply to CONFIG GET if it has got the error `reply` instead of a view, or needed none.

@@ -109,8 +109,6 @@ pub struct Service {
     seeded: OnceLock<Mutex<Rng>>,
     is_loading: AtomicBool,
     loaded: Notify,
-    /// Whether RESP clients too get errors instead of closed connections. The simulator checks every reply.
-    pub(super) gives_all_reasons: bool,
 }
 
 impl Service {
@@ -162,7 +160,6 @@ impl Service {
             seeded: OnceLock::new(),
             is_loading: AtomicBool::new(false),
             loaded: Notify::new(),
-            gives_all_reasons: false,
         })
     }
 

@@ -21,7 +21,8 @@ use tokio::time::Instant;
 
 use super::registry::Client;
 use crate::base::lock;
-use crate::node::{Account, HeldView, MemoryState, Node, Operation, Outcome, ReadMode, Reservation};
+use crate::kv::DbIndex;
+use crate::node::{Account, HeldView, MemoryState, Node, Outcome, ReadMode, Reservation, Task};
 use audit::Audit;
 
 /// The minimum pause between audits. The limit can be exceeded by what is overwritten during one pause.
@@ -194,7 +195,7 @@ impl Pins {
                 return;
             };
             // An overloaded node rejects the request. The held views are then compared with each other only.
-            let current = match self.node.ask(Operation::View(ReadMode::Stale)).await {
+            let current = match self.node.ask(Task::View(DbIndex::ZERO, ReadMode::Stale)).await {
                 Some(Outcome::View(view)) => Some(view),
                 _ => None,
             };

@@ -137,7 +137,7 @@ impl Receipts {
     /// Returns whether it succeeded. Settling a receipt twice has no effect, so any failure is retried.
     async fn submit(&self, batch: SettleReceipts) -> bool {
         let write = Write::new(batch.clone().into(), None);
-        if let Some(Outcome::Reply(Reply::Ok)) = self.node.perform(write.into()).await {
+        if let Some(Outcome::Reply(Reply::Ok)) = self.node.ask(write.into()).await {
             return true;
         }
         let state = &mut *lock(&self.state);

@@ -16,7 +16,7 @@ use crate::base::platform::unix_time;
 use crate::client::commands::administration::Shutdown;
 use crate::kv::rdb::state_properties;
 use crate::kv::{Code, DataVersion, Error, Reply, Store};
-use crate::node::{Node, Operation, Outcome, stopping};
+use crate::node::{Node, Outcome, Task, stopping};
 
 /// Asks the server to write Redis's files.
 #[derive(Debug)]
@@ -156,7 +156,7 @@ impl Saves {
     }
 
     pub(crate) async fn save(&self, node: &Node, rewrites_log: bool) -> Result<(), Error> {
-        match node.ask(Operation::Snapshot).await {
+        match node.ask(Task::Snapshot).await {
             // Redis's files do not depend on the snapshot.
             Some(Outcome::Reply(Reply::Error(error))) if !self.has_files() => return Err(error),
             Some(_) => {}

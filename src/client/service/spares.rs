@@ -18,7 +18,7 @@ use super::persona::Trait;
 use super::registry::{Details, Registry};
 use crate::base::lock;
 use crate::client::commands::administration::Filter;
-use crate::node::{Node, Operation, Outcome};
+use crate::node::{Node, Outcome, Task};
 use crate::raft::NodeId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -60,7 +60,7 @@ async fn close_on_silence(node: Node, clients: Arc<Registry>) {
 
 /// The leader knows them after an election timeout, and the other nodes once their reports are overdue.
 async fn silent_members(node: &Node) -> Option<BTreeSet<NodeId>> {
-    let Outcome::Status(status) = node.ask(Operation::Status).await? else {
+    let Outcome::Status(status) = node.ask(Task::Status).await? else {
         return None;
     };
     let limit = node.availability().election_timeout();

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Service;
 use crate::client::commands::administration::Filter;
-use crate::kv::{Code, Error, Reply, StoredUsers};
-use crate::node::{Operation, Outcome, ReadMode, is_stopping};
+use crate::kv::{Code, DbIndex, Error, Reply, StoredUsers};
+use crate::node::{Outcome, ReadMode, Task, is_stopping};
 
 /// How long a read vouches for the users, from its start.
 const CONFIRMED_FOR: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ impl Service {
     async fn read_users(&self, mode: ReadMode) -> Result<(), Error> {
         let failover = self.node.availability().election_timeout() * CONFIRMED_FOR_TIMEOUTS;
         let valid_until = Instant::now() + CONFIRMED_FOR.max(failover);
-        let code = match self.node.ask(Operation::View(mode)).await {
+        let code = match self.node.ask(Task::View(DbIndex::ZERO, mode)).await {
             Some(Outcome::View(view)) => {
                 self.adopt_users(view.applied(), view.users());
                 self.users.confirm_until(valid_until);

@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 use crate::kv::{Budget, DbIndex, History, Reply, Statement, Store, User, Write};
 use crate::node::engine::Statistics;
 use crate::node::{
-    Answer, Feeds, Member, MemberProgress, Node, Operation, Outcome, Queue, ReadMode, Role, Stamp, Status,
-    Task, Tasks, TrackedReads, Views,
+    Answer, Feeds, Member, MemberProgress, Node, Outcome, Queue, Role, Stamp, Status, Task, Tasks,
+    TrackedReads, Views,
 };
 use crate::raft::{Index, NodeId, Term};
 
@@ -137,11 +137,16 @@ async fn drive(
                 | Task::LogEnd
                 | Task::Withdraw(_)
                 | Task::WasAbsent(_) => Outcome::Reply(Reply::Integer(0)),
-                Task::Base(operation) => outcome(&mut store, &feeds, DbIndex::ZERO, *operation),
-                Task::Listing(_, db, mode) | Task::Settings(db, mode) => {
-                    outcome(&mut store, &feeds, db, Operation::View(mode))
+                Task::Listing(_, db, _) | Task::Settings(db, _) | Task::View(db, _) => {
+                    Outcome::View(Views::default().take(&store, db, &feeds))
                 }
-                Task::InDatabase(db, operation) => outcome(&mut store, &feeds, db, *operation),
+                Task::Feed { db, prefix, from, .. } => feeds
+                    .start(db, prefix, from)
+                    .map_or_else(|error| Outcome::Reply(error.into()), Outcome::Feed),
+                Task::Transfer(_) | Task::Snapshot | Task::Change(_) | Task::Verify | Task::Rebuild => {
+                    Outcome::Reply(Reply::Ok)
+                }
+                Task::Status => Outcome::Status(Box::new(status(&store))),
             },
         });
         let answers: Vec<Answer> = answers.collect();
@@ -200,26 +205,6 @@ fn apply(store: &mut Store, feeds: &Feeds, write: &Write) -> Outcome {
     let reply = store.apply_write(store.applied() + 1, NOW_MS, write);
     feeds.record(store);
     Outcome::Reply(reply)
-}
-
-fn outcome(store: &mut Store, feeds: &Feeds, db: DbIndex, operation: Operation) -> Outcome {
-    match operation {
-        Operation::Write(command) => apply(store, feeds, &command.into()),
-        Operation::Query(query, _) => Outcome::Reply(store.query(&query, NOW_MS)),
-        Operation::View(ReadMode::Quorum | ReadMode::Lease | ReadMode::Stale) => {
-            Outcome::View(Views::default().take(store, db, feeds))
-        }
-        Operation::Feed { prefix, from, .. } => match feeds.start(db, prefix, from) {
-            Ok(feed) => Outcome::Feed(feed),
-            Err(error) => Outcome::Reply(Reply::Error(error)),
-        },
-        Operation::Transfer(_)
-        | Operation::Snapshot
-        | Operation::Change(_)
-        | Operation::Verify
-        | Operation::Rebuild => Outcome::Reply(Reply::Ok),
-        Operation::Status => Outcome::Status(Box::new(status(store))),
-    }
 }
 
 fn status(store: &Store) -> Status {

@@ -110,15 +110,7 @@ impl From<Query> for Read {
     }
 }
 
-impl Read {
-    /// This read or its substitute, for a node that only has the reads of release 0.1.0.
-    pub(crate) fn to_query(&self) -> Option<Query> {
-        match self {
-            Read::Barrier => Some(Query::BARRIER),
-            read => query_of(read).or_else(|| query_of(&read.op().substitute()?)),
-        }
-    }
-}
+impl Read {}
 
 impl Query {
     /// The equivalent of [`Read::Barrier`].
@@ -182,12 +174,6 @@ impl Write {
             Dedup::Seq { session, n } => Command::Seq { session, n, command },
         })
     }
-
-    /// Like [`Write::into_command`], for a node that has only database 0.
-    pub(crate) fn into_base_command(mut self) -> Option<Command> {
-        self.mutation.substitute(FeatureLevel::BASE);
-        self.into_command()
-    }
 }
 
 impl LogEntry {
@@ -197,8 +183,7 @@ impl LogEntry {
     }
 
     /// For the simulator's checker: a script's write commands of release 0.1.0, as a transaction.
-    #[doc(hidden)]
-    pub fn script_command(&self) -> Option<Command> {
+    pub(crate) fn script_command(&self) -> Option<Command> {
         let mut write = self.write()?.clone();
         let writes = write
             .mutation

@@ -11,8 +11,8 @@ use crate::kv::commands::generic::serialization::RestoreKey;
 use crate::kv::ops::flags::*;
 use crate::kv::ops::{Cost, Feature, Operation, WriteOp};
 use crate::kv::{
-    Budget, Code, Db, DbIndex, DbMut, Expansion, FeatureLevel, Mutation, Reply, STEPS_MAX, Scope, Select,
-    SizeLimits, Statement, User,
+    Budget, Code, Db, DbIndex, DbMut, Expansion, Mutation, Reply, STEPS_MAX, Scope, Select, SizeLimits,
+    Statement, User,
 };
 
 /// Evaluates `$body` with `$op` bound to the mutation's [`Operation`]. Only [`Mutation::Op`] is dispatched dynamically.

@@ -9,14 +9,13 @@ use crate::kv::apply::control::level_too_low;
 use crate::kv::commands::generic::deletion::Delete;
 use crate::kv::commands::generic::sort::SortStore;
 use crate::kv::keyspace::hash_words;
-use crate::kv::legacy::rules;
 use crate::kv::ops::budget::WorkLimit;
 use crate::kv::ops::flags::{ADDS_NO_DATA, EDITS_STRING};
 use crate::kv::ops::{Cost, Feature};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::{
-    Budget, Code, Condition, Db, DbIndex, Error, ExecutionBudget, FeatureLevel, Mutation, Note, Reply,
-    STEPS_MAX, Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User, key_overhead_bytes,
+    Budget, Code, Condition, Db, DbIndex, ExecutionBudget, FeatureLevel, Mutation, Note, Reply, STEPS_MAX,
+    Scope, SizeLimits, Statement, Store, TOKEN_MAX_BYTES, Used, User, key_overhead_bytes,
 };
 use xxhash_rust::xxh3::xxh3_64;
 

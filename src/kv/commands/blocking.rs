@@ -8,7 +8,6 @@ use super::lists::{ListMove, ListMultiPop};
 use super::sorted_sets::SortedMultiPop;
 use crate::base::limits::BLOCKED_KEYS_MAX;
 use crate::kv::commands::prelude::*;
-use crate::kv::legacy::rules;
 use crate::kv::types::{Element, Score};
 use crate::kv::{Blocking, Consumption, Pool, Shape, Statement, ValueType};
 

@@ -3,7 +3,7 @@
 use super::database::SetSettings;
 use super::prelude::*;
 use super::redelivery::setting_reply;
-use crate::kv::{DbSet, Mutation, Policy};
+use crate::kv::{DbSet, Policy};
 
 operations! {
     writes {
@@ -76,7 +76,6 @@ impl WriteOp for ReplaceMemoryLimit {
         db.store_mut().set_max_memory(self.bytes, true);
         Ok(Reply::Ok)
     }
-
 }
 
 pub(super) fn set_with_policy(

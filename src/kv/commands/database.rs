@@ -102,7 +102,6 @@ impl WriteOp for FlushDatabases {
     fn finds_keys(&self, db: Db<'_>) -> bool {
         !db.store().is_empty()
     }
-
 }
 
 /// A step of a transaction or of a script's effects. On its own it only reports whether the database exists.

@@ -3,10 +3,9 @@
 use super::cache::set_with_policy;
 use super::database::SetSettings;
 use super::prelude::*;
-use crate::kv::legacy::rules;
 use crate::kv::state::delivery::{Delivery, keys_digest};
 use crate::kv::state::unconfirmed::{PATTERNS_MAX_BYTES, Patterns};
-use crate::kv::{DeliveryMode, FeatureLevel, Mutation, Policy, Store};
+use crate::kv::{DeliveryMode, Mutation, Policy, Store};
 
 operations! {
     writes {

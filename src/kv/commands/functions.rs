@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::prelude::*;
 use super::scripts::{check_length, eval, request};
 use crate::base::glob::{Glob, Progress, Steps};
-use crate::kv::commands::strings::MultiSet;
 use crate::kv::rdb::{primitives, trailer};
 use crate::kv::state::libraries::{LIBRARIES_MAX_BYTES, check_library_capacity};
 use crate::kv::state::library::FUNCTION_NAME_MAX_BYTES;
@@ -351,5 +350,4 @@ impl WriteOp for FlushLibraries {
         db.store_mut().libraries = Arc::default();
         Ok(Reply::Ok)
     }
-
 }

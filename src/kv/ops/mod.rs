@@ -27,8 +27,7 @@ use crate::kv::codec::line::Line;
 use crate::kv::ops::flags::{ADDS_NO_DATA, CREATES_SECOND_KEY, KEEPS_DATA, MOVES, OpFlags};
 use crate::kv::ops::tally::Tally;
 use crate::kv::{
-    Blocking, Budget, Db, DbMut, Error, FeatureLevel, Malformed, Mutation, Read, Reply, Scope, SizeLimits,
-    User,
+    Blocking, Budget, Db, DbMut, Error, FeatureLevel, Malformed, Reply, Scope, SizeLimits, User,
 };
 
 /// What reads and writes have in common. Implemented by `operations!`.

@@ -348,12 +348,9 @@ fn a_copy_that_outgrows_its_estimate_stays_within_the_memory_limit() {
         let single = Write::new(statement(line).mutation().unwrap().clone(), None);
         for write in [single, transaction(vec![statement(line)])] {
             // The leader has not applied the writes that create the sources.
-            let limited =
-                |bytes, level| write.with_memory_limit(bytes, write.cost(&Store::new(), false), level);
-            assert_eq!(limited(1, FeatureLevel::BASE), None);
+            let limited = |bytes| write.with_memory_limit(bytes, write.cost(&Store::new(), false));
             let (mut copy, needed) = (store.clone(), unlimited.bytes());
-            let mut errors =
-                |bytes| strings(apply(&mut copy, &limited(bytes, FeatureLevel::V2).unwrap())).concat();
+            let mut errors = |bytes| strings(apply(&mut copy, &limited(bytes).unwrap())).concat();
             assert!(errors(needed - 1).starts_with("OOM"), "{line}");
             assert!(errors(1).starts_with("OOM"), "{line}: nothing was stored");
             assert_eq!(errors(needed), "", "{line}");

@@ -8,7 +8,7 @@ use crate::base::rng::Rng;
 use crate::kv::commands::database::SetDatabases;
 use crate::kv::{
     Command, DbIndex, Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Scan, Select,
-    Statement, Store, User, Watch, Write,
+    Statement, Store, Watch, Write,
 };
 
 type Contents = BTreeMap<Vec<u8>, Bytes>;

@@ -94,9 +94,7 @@ fn an_edit_reserves_little_and_meets_the_memory_limit_when_it_runs() {
         let mut unlimited = store.clone();
         apply(&mut unlimited, &write);
         let mut is_rejected = |limit| {
-            let limited = write
-                .with_memory_limit(limit, write.cost(&store, false), FeatureLevel::LATEST)
-                .unwrap();
+            let limited = write.with_memory_limit(limit, write.cost(&store, false)).unwrap();
             matches!(apply(&mut store, &limited), Reply::Error(error) if error.to_string().starts_with("OOM"))
         };
         let needed = unlimited.bytes();

@@ -56,6 +56,23 @@ fn every_write_creates_the_longest_key_and_no_longer_one() {
 #[test]
 fn a_longer_key_is_like_any_absent_key() {
     for line in OTHERS.split("; ") {
+        let [short, long] = [1, KEY_MAX_BYTES + 1].map(|len| {
+            let (mut store, line) = (store_with(DATA), with_key(line, len));
+            let as_step = apply(&mut store.clone(), &transaction(vec![statement(&line)]));
+            (run(&mut store, &line), as_step, store.hash())
+        });
+        assert_eq!(short, long, "{line}");
+    }
+}
+
+#[test]
+fn long_names_fail_as_before_in_an_older_log() {
+    let mut store = store_at(FeatureLevel::V3, DATA);
+    for line in CREATING
+        .split("; ")
+        .chain(OTHERS.split("; "))
+        .filter(|line| !line.contains('*'))
+    {
         let long = transaction(vec![statement(&with_key(line, 4097))]);
         let min = usize::from(line.starts_with("DELPREFIX"));
         assert_eq!(

@@ -5,8 +5,7 @@ use bytes::Bytes;
 use super::collections::{apply, restored, run, statement, store_at, store_with, transaction};
 use crate::base::limits::{REPLY_MAX_BYTES, VALUE_MAX_BYTES};
 use crate::kv::{
-    Command, FeatureLevel, History, LogEntry, Reply, Statement, Write, decode_reply,
-    encode_reply,
+    Command, FeatureLevel, History, LogEntry, Reply, Statement, Write, decode_reply, encode_reply,
 };
 
 pub(super) fn write(line: &str) -> Write {

@@ -22,7 +22,7 @@ pub(crate) use log_tail::{LogTail, Rescue};
 pub(crate) use permit::Permit;
 pub(crate) use protection::Protection;
 pub(crate) use redis_mode::RedisMode;
-pub use request::{Answer, Answers, MembershipChange, Operation, Outcome, ReadMode, Request, Submission};
+pub use request::{Answer, Answers, MembershipChange, Outcome, ReadMode};
 pub(crate) use resources::{CommandCalls, MemoryReport, Resources};
 pub(crate) use split::{KnownShard, SplitInfo, SplitStep};
 pub use stages::{Stage, Stages, Stamp, WriteTimings};

@@ -1,4 +1,4 @@
-//! Requests as a node handles them: the extensible counterparts of [`Operation`] and [`Submission`].
+//! What a node is asked to do.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use super::inspection::Inspection;
 use super::linked_wait::LinkedWait;
 use super::log_tail::Rescue;
 use super::permit::Permit;
-use super::request::{Answers, Operation, ReadMode, Request, Submission};
+use super::request::{Answers, MembershipChange, ReadMode};
 use super::split::SplitStep;
 use super::stages::Stamp;
 use super::withdrawal::{Silence, Withdrawal};
 use crate::kv::{Blocking, DbIndex, Error, Mutation, Read, Scan, Statement, User, Write};
 use crate::raft::{Index, NodeId};
 
-/// What a node is asked to do. Large variants are behind a pointer, because every request is moved several times.
+/// One request. Large variants are behind a pointer, because every request is moved several times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
     /// Shared, because the node keeps it for a retry while it is proposed.
@@ -65,10 +65,29 @@ pub(crate) enum Task {
     /// Sends a request to the client layer of one other member, or of all. Replies with a list of an ID and a response
     /// for each member that responds in time.
     Census(Bytes, Option<NodeId>),
-    /// An operation of release 0.1.0.
-    Base(Box<Operation>),
-    /// A view or a feed of a database other than 0.
-    InDatabase(DbIndex, Box<Operation>),
+    /// A consistent view of all keys, for the caller to scan.
+    View(DbIndex, ReadMode),
+    /// A change feed for the keys with this prefix.
+    Feed {
+        db: DbIndex,
+        prefix: Bytes,
+        /// Replays the changes after this revision from this node's history; `None` starts now.
+        from: Option<u64>,
+        /// The consistency of "now".
+        mode: ReadMode,
+    },
+    /// Transfers leadership to this voter, or to the most up-to-date one. Forwarded to the leader.
+    Transfer(Option<NodeId>),
+    /// Takes a snapshot of this node's state and compacts the log. Completes when the snapshot is durable.
+    Snapshot,
+    /// Forwarded to the leader; completes when the change is committed.
+    Change(MembershipChange),
+    /// Compares the states of all members at one index. Forwarded to the leader.
+    Verify,
+    /// Marks this node for a resync from the others. The node then exits, and resyncs on its next start.
+    Rebuild,
+    /// This node's view of itself and its cluster. Completes immediately.
+    Status,
 }
 
 /// Tasks that arrived together from one caller, in order.
@@ -125,14 +144,6 @@ impl Task {
         Task::Read(Read::Barrier, DbIndex::ZERO, User::ANONYMOUS, mode)
     }
 
-    /// A view or a feed of this database.
-    pub(crate) fn in_database(db: DbIndex, operation: Operation) -> Task {
-        match db {
-            DbIndex::ZERO => operation.into(),
-            db => Task::InDatabase(db, Box::new(operation)),
-        }
-    }
-
     /// `mode` applies if the write is a script that may not write.
     #[inline]
     pub(crate) fn for_write(write: Write, mode: ReadMode) -> Task {
@@ -161,7 +172,7 @@ impl Task {
         }
     }
 
-    /// See [`Operation::waits`].
+    /// Whether it counts against `max_pending`. The others must reach an overloaded node.
     pub(crate) fn waits(&self) -> bool {
         match self {
             Task::Write(_) | Task::Read(..) | Task::Script(..) | Task::SyncTime | Task::Replication(_) => {
@@ -170,7 +181,13 @@ impl Task {
             Task::Applied(_) | Task::Inspect(_) | Task::Rescue(_) | Task::Split(_) | Task::Census(..) => {
                 false
             }
-            Task::Base(operation) | Task::InDatabase(_, operation) => operation.waits(),
+            Task::View(..)
+            | Task::Feed { .. }
+            | Task::Transfer(_)
+            | Task::Snapshot
+            | Task::Change(_)
+            | Task::Verify => true,
+            Task::Status | Task::Rebuild => false,
             Task::Block { .. } | Task::Listing(..) | Task::Settings(..) => true,
             Task::Unblock { .. }
             | Task::Return(_)
@@ -182,16 +199,7 @@ impl Task {
     }
 
     pub(crate) fn is_write(&self) -> bool {
-        match self {
-            Task::Base(operation) => operation.is_write(),
-            other => matches!(other, Task::Write(_)),
-        }
-    }
-}
-
-impl From<Operation> for Task {
-    fn from(operation: Operation) -> Task {
-        Task::Base(Box::new(operation))
+        matches!(self, Task::Write(_))
     }
 }
 
@@ -219,54 +227,6 @@ impl Tasks {
     }
 
     pub(crate) fn asks_for_status(&self) -> bool {
-        self.requests
-            .iter()
-            .any(|(_, task)| matches!(task, Task::Base(operation) if **operation == Operation::Status))
-    }
-}
-
-impl From<Submission> for Tasks {
-    fn from(submission: Submission) -> Tasks {
-        let convert = |request: Request| (request.ticket, request.operation.into());
-        let requests = submission.requests.into_iter().map(convert).collect();
-        Tasks::new(requests, submission.answers, submission.at)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::kv::{Code, Reply};
-    use crate::kv::{Command, Query};
-    use crate::node::api::Outcome;
-
-    #[test]
-    fn a_custom_queue_reader_gets_only_what_the_first_release_allowed() {
-        let app = User::new("app", false);
-        let tasks = [
-            Task::from(Write::from(Command::RenewLease { id: 1 }).by(&app)),
-            Task::from(Write::from(Command::RevokeLease { id: 1 }).by(&app)),
-            Task::Read(Read::from(Query::Lease(1)), DbIndex::ZERO, app, ReadMode::Quorum),
-            Task::SyncTime,
-        ];
-        let (answers, mut inbox) = tokio::sync::mpsc::unbounded_channel();
-        let tasks = Tasks {
-            requests: (0..).zip(tasks).collect(),
-            answers,
-            at: Stamp::default(),
-            in_flight: InFlight::default(),
-            tracked: None,
-        };
-        let requests = tasks.into_submission().requests;
-        assert_eq!(requests.len(), 1);
-        assert_eq!(
-            requests[0].operation,
-            Operation::Write(Command::RenewLease { id: 1 })
-        );
-        for (ticket, code) in (1..).zip([Code::NoPerm, Code::NoPerm, Code::Err]) {
-            let answer = inbox.try_recv().unwrap();
-            assert_eq!(answer.ticket, ticket);
-            assert!(matches!(answer.outcome, Outcome::Reply(Reply::Error(error)) if error.code == code));
-        }
+        self.requests.iter().any(|(_, task)| matches!(task, Task::Status))
     }
 }

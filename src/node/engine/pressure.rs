@@ -150,7 +150,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::node::{Node, Operation, Request, Stamp, Submission};
+    use crate::node::{Node, Stamp, Task, Tasks};
 
     #[test]
     fn the_read_limit_shrinks_while_rounds_are_long_and_grows_again() {
@@ -191,14 +191,13 @@ mod tests {
         const MAX_PENDING: usize = 2;
         let (node, mut queue) = Node::channel(1);
         for ticket in 0..=MAX_PENDING as u64 {
-            let operation = Operation::Snapshot;
-            let submission = Submission {
-                requests: vec![Request { ticket, operation }],
-                answers: mpsc::unbounded_channel().0,
-                at: Stamp::default(),
-            };
-            node.submit(submission).unwrap();
-            queue.recv().await.unwrap();
+            let tasks = Tasks::new(
+                vec![(ticket, Task::Snapshot)],
+                mpsc::unbounded_channel().0,
+                Stamp::default(),
+            );
+            node.submit_tasks(tasks).unwrap();
+            queue.recv_tasks().await.unwrap();
         }
         queue.shared.pressure.set_capacity(MAX_PENDING);
         assert!(!node.refuses());

@@ -2,7 +2,7 @@
 //!
 //! The engine publishes most facts at the end of each iteration. They describe the *applied* state, which lags behind
 //! the cluster's without bound, as on a node that is cut off or replays its log. A caller that needs the current value
-//! sends a read. `None` means that the node does not know the fact yet, or that another program reads its queue.
+//! sends a read. `None` means that the node does not know the fact yet.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64};
@@ -27,7 +27,6 @@ pub(crate) struct Published {
     databases: AtomicU16,
     stream_node_entries: AtomicU8,
     shard: AtomicU64,
-    lacks_level_5: AtomicBool,
     delivers_at_least_once: AtomicBool,
     orders_pipelines: AtomicBool,
     clock_error_ms: AtomicI64,
@@ -39,7 +38,7 @@ pub(crate) struct Published {
     statistics: Mutex<Statistics>,
 }
 
-/// The facts that take too long for each iteration. They are as of the latest reply to `Operation::Status`, which a
+/// The facts that take too long for each iteration. They are as of the latest reply to `Task::Status`, which a
 /// caller asks for first.
 #[derive(Debug, Default)]
 pub(crate) struct Statistics {
@@ -61,11 +60,6 @@ impl Published {
     /// The cluster may have a higher level by now, but never a lower one.
     pub(crate) fn level(&self) -> Option<FeatureLevel> {
         Some(FeatureLevel(self.level.load(Relaxed))).filter(|level| level.0 > 0)
-    }
-
-    /// Whether the cluster is known to be below level 5. [`Published::level`] is also low on a node that is behind.
-    pub(crate) fn lacks_level_5(&self) -> bool {
-        self.lacks_level_5.load(Relaxed)
     }
 
     /// The cluster may have more by now, but never fewer.
@@ -126,7 +120,7 @@ impl Published {
         self.update_settings(&cx.store);
         let shard = cx.store.shard().or_else(|| cx.awaited_slots().map(Shard::owning));
         self.shard.store(shard.map_or(0, Shard::to_bits), Relaxed);
-        self.set_orders_pipelines(replica.orders_pipelines());
+        self.orders_pipelines.store(replica.orders_pipelines(), Relaxed);
         self.clock_error_ms.store(wall_clock_error_ms(cx), Relaxed);
         *lock(&self.execution_budget) = cx.execution_budget();
         self.availability.publish(replica.outlook());
@@ -140,10 +134,6 @@ impl Published {
             .store(store.delivers_at_least_once(), Relaxed);
         self.stream_node_entries
             .store(store.stream_node_entries(), Relaxed);
-    }
-
-    pub(in crate::node) fn set_orders_pipelines(&self, orders_pipelines: bool) {
-        self.orders_pipelines.store(orders_pipelines, Relaxed);
     }
 
     pub(super) fn set_history(&self, extent: HistoryExtent) {

@@ -1,37 +1,29 @@
 //! Dispatches the requests of clients and peers to the parts that serve them.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::Replica;
 use crate::kv::{self, Code, DbIndex, Reply};
-use crate::node::api::{InFlight, Inspection, Operation, Outcome, ReadMode, Stage, Submission, Task, Tasks};
+use crate::node::api::{InFlight, Inspection, Outcome, ReadMode, Stage, Task, Tasks};
 use crate::node::cluster::Replication;
 use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_unordered_write};
 use crate::node::diagnostics::Probe;
 use crate::node::links::link_closed;
 use crate::node::membership::deadline_for;
 use crate::node::requests::{
-    BlockedCommand, Read, ReadKind, StreamRequest, WriteKind, not_leader, not_master, unavailable,
-    undecodable,
+    BlockedCommand, Read, ReadKind, StreamRequest, not_leader, not_master, unavailable, undecodable,
 };
 use crate::raft::{Term, Ticks};
 use crate::transport::CallError;
 
 impl<C> Replica<C> {
-    /// Accepts a batch of requests from one connection.
-    pub fn submit(&mut self, submission: Submission, host: &mut impl Host<CallId = C>) {
-        self.submit_tasks(submission.into(), host);
-    }
-
     /// Whether a connection may have reads and writes in flight together. It is false
     /// until the node has caught up after a start or an election, because a snapshot would fail such reads.
-    #[doc(hidden)]
     pub fn orders_pipelines(&self) -> bool {
         self.cx.has_applied_in_term() && !self.reads.freshness().is_first()
     }
 
+    /// Accepts a batch of requests from one connection.
     pub(in crate::node) fn submit_tasks(&mut self, submission: Tasks, host: &mut impl Host<CallId = C>) {
         let Some(mut submission) = self.noops.hold(submission, || self.reads.next_deadline(&self.cx)) else {
             return;
@@ -121,8 +113,15 @@ impl<C> Replica<C> {
             Task::Unblock { client, error } => {
                 local.reply(Reply::Integer(self.unblock(client, error).into()))
             }
-            Task::Base(operation) => self.operate(*operation, DbIndex::ZERO, local, in_flight, host),
-            Task::InDatabase(db, operation) => self.operate(*operation, db, local, in_flight, host),
+            Task::View(db, mode) => self.query(ReadKind::View(db), mode, local, in_flight),
+            #[rustfmt::skip]
+            Task::Feed { db, prefix, from, mode } => self.feed((db, prefix, from), mode, local, in_flight),
+            Task::Transfer(target) => self.submit_to_leader(&PeerRequest::Transfer(target), local, host),
+            Task::Snapshot => self.compaction.request(&self.cx, local),
+            Task::Change(change) => self.submit_to_leader(&PeerRequest::Change(change), local, host),
+            Task::Verify => self.submit_to_leader(&PeerRequest::Verify, local, host),
+            Task::Rebuild => self.rebuilds.start(&mut self.cx, local, host),
+            Task::Status => local.reply_with(Outcome::Status(Box::new(self.status()))),
         }
     }
 
@@ -174,46 +173,24 @@ impl<C> Replica<C> {
         }
     }
 
-    fn operate(
+    fn feed(
         &mut self,
-        operation: Operation,
-        db: DbIndex,
+        (db, prefix, from): (DbIndex, Bytes, Option<u64>),
+        mode: ReadMode,
         local: Local,
         in_flight: &mut InFlight,
-        host: &mut impl Host<CallId = C>,
     ) {
-        match operation {
-            Operation::Write(command) => self.write(
-                Arc::new(kv::Write::from(command).in_database(db)),
-                WriteKind::Logged,
-                local,
-                host,
-            ),
-            Operation::Query(query, mode) => {
-                self.query(ReadKind::Query(query.into(), db), mode, local, in_flight)
+        let mode = match from {
+            Some(revision) if revision <= self.cx.store.applied() => {
+                return self
+                    .reads
+                    .start_feed(&self.cx, self.is_diverged(), db, prefix, from, local);
             }
-            Operation::View(mode) => self.query(ReadKind::View(db), mode, local, in_flight),
-            Operation::Feed { prefix, from, mode } => match from {
-                Some(revision) if revision <= self.cx.store.applied() => {
-                    self.reads
-                        .start_feed(&self.cx, self.is_diverged(), db, prefix, from, local)
-                }
-                // Another node may be ahead of this one.
-                Some(_) => self.query(
-                    ReadKind::Feed(db, prefix, from),
-                    ReadMode::Quorum,
-                    local,
-                    in_flight,
-                ),
-                None => self.query(ReadKind::Feed(db, prefix, from), mode, local, in_flight),
-            },
-            Operation::Transfer(target) => self.submit_to_leader(&PeerRequest::Transfer(target), local, host),
-            Operation::Snapshot => self.compaction.request(&self.cx, local),
-            Operation::Change(change) => self.submit_to_leader(&PeerRequest::Change(change), local, host),
-            Operation::Verify => self.submit_to_leader(&PeerRequest::Verify, local, host),
-            Operation::Rebuild => self.rebuilds.start(&mut self.cx, local, host),
-            Operation::Status => local.reply_with(Outcome::Status(Box::new(self.status()))),
-        }
+            // Another node may be ahead of this one.
+            Some(_) => ReadMode::Quorum,
+            None => mode,
+        };
+        self.query(ReadKind::Feed(db, prefix, from), mode, local, in_flight);
     }
 
     fn rejection(&self, task: &Task) -> Option<Reply> {

@@ -50,6 +50,12 @@ impl<C> Replica<C> {
         self.reads.feeds().broker().limit_recent(bytes);
     }
 
+    /// Records a measurement of the resident memory, and its limit.
+    #[cfg(test)]
+    pub(in crate::node) fn on_resident_memory(&mut self, resident_bytes: u64, limit_bytes: u64) {
+        self.record_memory(resident_bytes, 0, Limit::new(limit_bytes));
+    }
+
     /// The same for a use that has lasted.
     #[cfg(test)]
     pub(in crate::node) fn hold_memory(&mut self, resident_bytes: u64, limit_bytes: u64) {

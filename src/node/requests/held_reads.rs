@@ -37,9 +37,7 @@ fn must_wait(cx: &Context, read: &Read, due_ms: u64) -> bool {
         return false;
     }
     match &read.kind {
-        ReadKind::Read(query, db, _) | ReadKind::Query(query, db) => {
-            cx.store.db(*db).reads_overdue(query, due_ms)
-        }
+        ReadKind::Read(query, db, _) => cx.store.db(*db).reads_overdue(query, due_ms),
         ReadKind::Listing(range, db) => cx.store.db(*db).lists_overdue(range, due_ms),
         ReadKind::Script(_) => true,
         ReadKind::View(_) | ReadKind::Settings(..) | ReadKind::Feed(..) => false,

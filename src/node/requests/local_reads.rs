@@ -106,7 +106,7 @@ impl LocalReads {
             return Ok(applied);
         }
         let reason = match read {
-            ReadKind::Read(read, db, _) | ReadKind::Query(read, db) if read.has_fixed_keys() => {
+            ReadKind::Read(read, db, _) if read.has_fixed_keys() => {
                 if self.scan(cx) && !self.changes.may_change(cx.store.db(*db), read) {
                     self.predict(cx, read, *db);
                     return Ok(applied);

@@ -46,8 +46,7 @@ impl Read {
     /// The key whose value is requested.
     pub fn key(&self) -> Option<&Bytes> {
         match &self.kind {
-            ReadKind::Read(kv::Read::Get(get), DbIndex::ZERO, _)
-            | ReadKind::Query(kv::Read::Get(get), DbIndex::ZERO) => Some(&get.key),
+            ReadKind::Read(kv::Read::Get(get), DbIndex::ZERO, _) => Some(&get.key),
             _ => None,
         }
     }
@@ -56,8 +55,6 @@ impl Read {
 #[derive(Debug)]
 pub enum ReadKind {
     Read(kv::Read, DbIndex, User),
-    /// From the public API, whose caller expects a reply however large it is.
-    Query(kv::Read, DbIndex),
     /// A copy of the state as it is, with keys that may be overdue.
     View(DbIndex),
     /// A view for its settings, with the deadline of the request. That of its batch ends the wait for current ones.

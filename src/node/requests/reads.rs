@@ -347,11 +347,6 @@ impl Reads {
                     }
                 }
             }
-            ReadKind::Query(query, db) => {
-                let (db, budget) = (store.db(db), &mut Budget::unlimited());
-                read.local
-                    .reply(db.read_within(&query, &User::ANONYMOUS, cx.time_ms(), budget));
-            }
             ReadKind::Script(write) => self.capture_state(store, cx, write, read.local),
             ReadKind::View(db) | ReadKind::Settings(db, _) => read.local.reply_with(self.view(&cx.store, db)),
             ReadKind::Listing(_, db) => read.local.reply_with(self.view(store, db)),

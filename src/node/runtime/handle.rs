@@ -18,8 +18,7 @@ use crate::kv::{
     Reply, ScriptCounts, Shard,
 };
 use crate::node::api::{
-    Answer, Inspection, Operation, Outcome, Protection, Resources, Stages, Stamp, Submission, Task, Tasks,
-    Versions,
+    Answer, Inspection, Outcome, Protection, Resources, Stages, Stamp, Task, Tasks, Versions,
 };
 use crate::node::cluster::Directory;
 use crate::node::engine::{AppliedUsers, Availability, Inputs, Published, Shared};
@@ -112,16 +111,10 @@ impl Node {
     ///
     /// # Errors
     /// Returns the untouched submission if the queue is full (reply BUSY) or the node has stopped (see `is_stopped`).
-    pub fn submit(&self, submission: Submission) -> Result<(), Submission> {
-        self.submit_tasks(submission)
-    }
-
-    /// Like [`Node::submit`], for requests of any feature level.
-    pub(crate) fn submit_tasks<T: Into<Tasks>>(&self, tasks: T) -> Result<(), T> {
+    pub(crate) fn submit_tasks(&self, tasks: Tasks) -> Result<(), Tasks> {
         let Ok(permit) = self.submissions.try_reserve() else {
             return Err(tasks);
         };
-        let tasks = tasks.into();
         self.shared.pressure.submitted(tasks.requests.len());
         permit.send(tasks);
         Ok(())
@@ -133,7 +126,7 @@ impl Node {
         &self.shared.published
     }
 
-    /// The feature level and the members' releases, as of the latest reply to [`Operation::Status`].
+    /// The feature level and the members' releases, as of the latest reply to [`Task::Status`].
     pub(crate) fn versions(&self) -> Versions {
         self.published().statistics().versions.clone()
     }
@@ -148,8 +141,7 @@ impl Node {
         self.published().history()
     }
 
-    /// The databases that have keys, as of the latest reply to [`Operation::Status`]. `None` if another program reads
-    /// the queue.
+    /// The databases that have keys, as of the latest reply to [`Task::Status`]. `None` before the first.
     pub(crate) fn database_sizes(&self) -> Option<Vec<DatabaseSize>> {
         self.published().statistics().database_sizes.clone()
     }
@@ -191,18 +183,18 @@ impl Node {
         })
     }
 
-    /// The resources that the replica knows, as of the latest reply to [`Operation::Status`].
+    /// The resources that the replica knows, as of the latest reply to [`Task::Status`].
     pub(crate) fn resources(&self) -> Resources {
         self.published().statistics().resources.clone()
     }
 
-    /// As of the latest reply to [`Operation::Status`].
+    /// As of the latest reply to [`Task::Status`].
     pub(crate) fn protection(&self) -> Protection {
         self.published().statistics().protection.clone()
     }
 
     /// The number of keys that clients wait for, and of those for which consumers of a group wait, as of the latest
-    /// reply to [`Operation::Status`].
+    /// reply to [`Task::Status`].
     pub(crate) fn blocking_keys(&self) -> (usize, usize) {
         self.published().statistics().blocking_keys
     }
@@ -245,12 +237,6 @@ impl Node {
         self.published().databases().unwrap_or(1)
     }
 
-    /// Whether the leader is known to understand [`Reporting`](crate::kv::Reporting), which needs the same feature
-    /// level as further databases.
-    pub(crate) fn reports_scripts(&self) -> bool {
-        self.databases() > 1
-    }
-
     /// `None` until the state is loaded.
     pub(crate) fn recency(&self) -> Option<&Recency> {
         self.shared.feeds.get().map(Feeds::recency)
@@ -268,17 +254,13 @@ impl Node {
         self.submit_tasks(tasks).is_ok()
     }
 
-    /// Submits one operation and waits for its outcome; `None` if the queue is full or the node has stopped.
-    pub async fn ask(&self, operation: Operation) -> Option<Outcome> {
-        self.perform(operation.into()).await
-    }
-
     /// Like [`Node::ask`], for diagnostics.
     pub(crate) async fn inspect(&self, inspection: Inspection) -> Option<Outcome> {
-        self.perform(Task::Inspect(inspection)).await
+        self.ask(Task::Inspect(inspection)).await
     }
 
-    pub(crate) async fn perform(&self, task: Task) -> Option<Outcome> {
+    /// Submits one task and waits for its outcome; `None` if the queue is full or the node has stopped.
+    pub(crate) async fn ask(&self, task: Task) -> Option<Outcome> {
         // Bounded by the single request.
         let (answers, mut inbox) = mpsc::unbounded_channel();
         let tasks = Tasks::new(vec![(0, task)], answers, Stamp::now());
@@ -286,7 +268,7 @@ impl Node {
         inbox.recv().await.map(|answer| answer.outcome)
     }
 
-    /// Whether the next request must get BUSY, unless it is [`Operation::Status`] or [`Operation::Rebuild`]. Call it
+    /// Whether the next request must get BUSY, unless it is [`Task::Status`] or [`Task::Rebuild`]. Call it
     /// only for an actual request, before submitting it: a rejection lowers the limit below `max_pending` for a second.
     pub fn refuses(&self) -> bool {
         self.shared.pressure.must_reject()
@@ -335,14 +317,14 @@ impl Node {
     /// A stopping leader transfers leadership first, so that the followers need not wait for an election timeout. It
     /// keeps serving requests meanwhile.
     pub(crate) async fn transfer_leadership(&self) {
-        let leads = match self.ask(Operation::Status).await {
+        let leads = match self.ask(Task::Status).await {
             Some(Outcome::Status(status)) => status.leader == Some(status.node) && status.members.len() > 1,
             _ => false,
         };
         if !leads {
             return;
         }
-        match timeout(TRANSFER_TIMEOUT, self.ask(Operation::Transfer(None))).await {
+        match timeout(TRANSFER_TIMEOUT, self.ask(Task::Transfer(None))).await {
             Ok(Some(Outcome::Reply(Reply::Ok))) => tracing::info!("leadership transferred"),
             Ok(Some(Outcome::Reply(Reply::Error(error)))) => {
                 tracing::warn!("leadership transfer failed: {error}")
@@ -470,23 +452,15 @@ fn reject(submission: Tasks, error: &Error) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::api::Request;
 
     #[tokio::test]
     async fn unprocessed_requests_get_a_reply_when_the_driver_stops() {
         let (node, mut queue) = Node::channel(8);
         let (answers, mut inbox) = mpsc::unbounded_channel();
-        let submission = |ticket| Submission {
-            requests: vec![Request {
-                ticket,
-                operation: Operation::Status,
-            }],
-            answers: answers.clone(),
-            at: Stamp::default(),
-        };
-        node.submit(submission(2)).unwrap();
+        let submission = |ticket| Tasks::new(vec![(ticket, Task::Status)], answers.clone(), Stamp::default());
+        node.submit_tasks(submission(2)).unwrap();
         let mut inputs = Inputs::default();
-        inputs.submissions.push(submission(1).into());
+        inputs.submissions.push(submission(1));
         queue.reject_all(&mut inputs).await;
         for ticket in 1..=2 {
             let answer = inbox.recv().await.unwrap();
@@ -494,6 +468,6 @@ mod tests {
                 matches!(answer.outcome, Outcome::Reply(Reply::Error(error)) if error.code == Code::ReadOnly);
             assert!(answer.ticket == ticket && is_rejected);
         }
-        assert!(node.submit(submission(3)).is_err() && node.is_stopped());
+        assert!(node.submit_tasks(submission(3)).is_err() && node.is_stopped());
     }
 }

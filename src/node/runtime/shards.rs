@@ -108,7 +108,7 @@ async fn keep_roster(node: Node) {
         };
         if let Some(roster) = roster {
             // After a failure, the rosters still differ.
-            node.perform(Write::new(SetRoster { roster }.into(), None).into())
+            node.ask(Write::new(SetRoster { roster }.into(), None).into())
                 .await;
         }
         sleep(POLL_INTERVAL).await;
@@ -507,7 +507,7 @@ impl Links {
                 }
                 let outcome = self
                     .node
-                    .perform(Write::new(write.mutation().clone(), None).into())
+                    .ask(Write::new(write.mutation().clone(), None).into())
                     .await;
                 Ok(vec![matches!(outcome, Some(Outcome::Reply(Reply::Ok))).into()])
             }

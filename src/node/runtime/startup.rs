@@ -32,20 +32,6 @@ use crate::transport::{Members, Transport};
 /// # Errors
 /// The reason why the node had to stop.
 pub async fn run(
-    options: Options,
-    listener: TcpListener,
-    queue: Queue,
-    stop: CancellationToken,
-    counters: impl FnOnce(Arc<Transport>),
-) -> Result<(), NodeError> {
-    run_with(options, Settings::default(), listener, queue, stop, counters).await
-}
-
-/// Like [`run`], with further settings.
-///
-/// # Errors
-/// The reason why the node had to stop.
-pub async fn run_with(
     mut options: Options,
     mut settings: Settings,
     listener: TcpListener,

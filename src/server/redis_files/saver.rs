@@ -29,8 +29,8 @@ use super::watch::Watch;
 use crate::base::lock;
 use crate::client::{SaveRequest, Service};
 use crate::config::{Config, Persistence};
-use crate::kv::{DataVersion, Import, Reply};
-use crate::node::{HeldView, Node, NodeError, Operation, Outcome, ReadMode, Rescue, Task, yield_to_requests};
+use crate::kv::{DataVersion, DbIndex, Import, Reply};
+use crate::node::{HeldView, Node, NodeError, Outcome, ReadMode, Rescue, Task, yield_to_requests};
 use crate::storage::volatile;
 
 const RULE_INTERVAL: Duration = Duration::from_secs(1);
@@ -380,7 +380,7 @@ impl Saver {
 
     /// Whether this node is its cluster's only member.
     async fn is_alone(&self) -> bool {
-        match self.node.ask(Operation::Status).await {
+        match self.node.ask(Task::Status).await {
             Some(Outcome::Status(status)) => matches!(&status.members[..], [only] if only.id == status.node),
             _ => false,
         }
@@ -388,11 +388,11 @@ impl Saver {
 
     /// Waits until the node has applied every acknowledged write.
     async fn catch_up(&self) -> Result<HeldView> {
-        self.view(Operation::View(ReadMode::Quorum).into()).await
+        self.view(Task::View(DbIndex::ZERO, ReadMode::Quorum)).await
     }
 
     async fn view(&self, task: Task) -> Result<HeldView> {
-        match self.node.perform(task).await {
+        match self.node.ask(task).await {
             Some(Outcome::View(view)) => Ok(view),
             Some(Outcome::Reply(Reply::Error(error))) => Err(error.into()),
             _ => bail!("the node is overloaded or shutting down"),
@@ -400,7 +400,7 @@ impl Saver {
     }
 
     async fn version(&self) -> DataVersion {
-        self.node.ask(Operation::Status).await;
+        self.node.ask(Task::Status).await;
         self.node.data_version()
     }
 }

@@ -42,7 +42,11 @@ pub(crate) struct Deletion {
 impl Deletion {
     /// Describes the entry that `store` has just applied.
     pub(crate) fn new(store: &Store, deletion: BulkDeletion, entry: Option<&Bytes>) -> Deletion {
-        let anonymous = if store.records_users() { "default" } else { "(not recorded)" };
+        let anonymous = if store.records_users() {
+            "default"
+        } else {
+            "(not recorded)"
+        };
         Deletion {
             revision: store.applied(),
             time_ms: store.unix_ms(store.time_ms()),

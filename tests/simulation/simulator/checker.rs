@@ -447,7 +447,7 @@ fn value_of(entry: &Entry) -> Option<(u64, bool)> {
         return None;
     };
     let (_, entry) = kv::LogEntry::decode(bytes.clone()).expect("an entry that can be read");
-    let command = entry.command().or_else(|| entry.script_command())?;
+    let command = raftline::unstable::command_of(&entry)?;
     let is_once = matches!(command, Command::Once { .. } | Command::Seq { .. });
     let command = match command.unwrapped() {
         // A transaction sets all its keys to the same value.

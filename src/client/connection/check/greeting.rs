@@ -50,7 +50,7 @@ pub(super) async fn check_deferred(cx: &mut Context<'_>) -> bool {
 
 async fn await_leader(service: &Service) -> Result<(), Error> {
     // Any task fails while the node loads its data.
-    if let Some(Outcome::Reply(Reply::Error(error))) = service.node.perform(Task::LogEnd).await {
+    if let Some(Outcome::Reply(Reply::Error(error))) = service.node.ask(Task::LogEnd).await {
         return Err(error);
     }
     let availability = service.node.availability();

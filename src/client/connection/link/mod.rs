@@ -131,7 +131,7 @@ async fn open(node: &Node, opening: &Opening) -> io::Result<OpenLink> {
 
 /// Waits until the node has applied its log to the present end, and a quorum has confirmed that it leads.
 async fn apply_log(node: &Node) -> Option<()> {
-    let number = async |task| match node.perform(task).await {
+    let number = async |task| match node.ask(task).await {
         Some(Outcome::Reply(Reply::Integer(number))) => Some(number.cast_unsigned()),
         _ => None,
     };

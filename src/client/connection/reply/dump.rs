@@ -72,7 +72,7 @@ async fn copy(service: &Service) -> Result<(HeldView, OwnedSemaphorePermit), Err
         (permit.and_then(Result::ok)).ok_or_else(|| busy("this node is sending other dumps; try again"))?;
     match service
         .node
-        .perform(Task::Rescue(Rescue::Copy { has_tail: false }))
+        .ask(Task::Rescue(Rescue::Copy { has_tail: false }))
         .await
     {
         Some(Outcome::View(state)) if state.shard().is_some_and(|shard| shard.is_fenced) => {

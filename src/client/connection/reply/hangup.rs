@@ -25,7 +25,7 @@ const NEW_MARGIN: Duration = Duration::from_secs(1);
 
 /// Whether the client is told why the node ends its connection.
 pub(super) fn gets_reasons(cx: &Context<'_>, encoding: Encoding) -> bool {
-    encoding == Encoding::Line || cx.session.is_tool() || cx.service.gives_all_reasons
+    encoding == Encoding::Line || cx.session.is_tool()
 }
 
 /// Whether the client must not get this reply, which belongs to the request that has just left the pipeline.

@@ -11,7 +11,7 @@
 //! The same holds after a read of settings, which can succeed without a quorum.
 
 use crate::kv::{Read, Reply};
-use crate::node::{Answer, Operation, Outcome, ReadMode, Task, Tasks};
+use crate::node::{Answer, Outcome, ReadMode, Task, Tasks};
 
 /// No request has this ticket.
 const NO_TICKET: u64 = u64::MAX;
@@ -56,7 +56,7 @@ impl Confirmation {
         for (ticket, task) in &batch.requests {
             let is_covered = match read_mode(task) {
                 Some(mode) => mode == ReadMode::Stale || in_flight.confirms(mode),
-                None => matches!(task, Task::Base(operation) if **operation == Operation::Status),
+                None => matches!(task, Task::Status),
             };
             if !is_covered {
                 (in_flight.confirmed, unconfirmed) = (None, Some((ticket, task)));
@@ -107,11 +107,9 @@ impl Confirmation {
 /// `None` unless the task is a read that the node orders with the connection's other reads.
 fn read_mode(task: &Task) -> Option<ReadMode> {
     match task {
-        Task::Read(.., mode) | Task::Listing(.., mode) | Task::Settings(_, mode) => Some(*mode),
-        Task::Base(operation) | Task::InDatabase(_, operation) => match **operation {
-            Operation::View(mode) => Some(mode),
-            _ => None,
-        },
+        Task::Read(.., mode) | Task::Listing(.., mode) | Task::Settings(_, mode) | Task::View(_, mode) => {
+            Some(*mode)
+        }
         _ => None,
     }
 }

@@ -14,7 +14,7 @@ use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
 use crate::client::service::registry::Client;
 use crate::kv::{Code, DbIndex, Error, Reply};
-use crate::node::{Operation, Outcome, ReadMode, RedisMode, Task};
+use crate::node::{Outcome, ReadMode, RedisMode, Task};
 
 /// A command that has yet to produce its reply, and the outcome of its task.
 pub(crate) struct Resumed(pub(crate) Local, pub(crate) Option<Outcome>);
@@ -58,8 +58,8 @@ pub(crate) fn task(
 ) -> Result<Option<Task>, Error> {
     Ok(Some(match command {
         Local::Subscription(_) => session.barrier(db),
-        Local::Page(_) => Operation::Status.into(),
-        Local::Administer(Administration::Users(_)) => Operation::View(mode).into(),
+        Local::Page(_) => Task::Status,
+        Local::Administer(Administration::Users(_)) => Task::View(DbIndex::ZERO, mode),
         Local::Administer(Administration::ConfigGet(patterns))
             if replicated::is_selected(service, patterns) =>
         {

@@ -159,7 +159,7 @@ pub(crate) fn needs_check(action: &ConnectionAction, node: &Node) -> bool {
 
 /// Asks the leader whether the database exists.
 pub(crate) async fn check(node: &Node, db: DbIndex) -> Selection {
-    match node.perform(Write::new(Select { db }.into(), None).into()).await {
+    match node.ask(Write::new(Select { db }.into(), None).into()).await {
         Some(Outcome::Reply(Reply::Error(error))) if error.code == Code::Err => Selection::Rejected(error),
         // A client that ignored a temporary error would use the wrong database. If the right one turns out not to
         // exist, each write fails instead.

@@ -93,7 +93,7 @@ pub(crate) async fn flush_unsent_pops(service: &Service) {
     let returned = async {
         service.unsent_pops.close();
         service.unsent_pops.wait().await;
-        while let Some(Outcome::Reply(Reply::Integer(1..))) = service.node.perform(Task::CountReturns).await {
+        while let Some(Outcome::Reply(Reply::Integer(1..))) = service.node.ask(Task::CountReturns).await {
             sleep(RETRY_INTERVAL).await;
         }
     };

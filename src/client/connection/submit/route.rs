@@ -9,7 +9,7 @@ use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::Response;
 use crate::client::scan;
 use crate::kv::{self, Code, Error, Get, Reply};
-use crate::node::{Operation, Outcome, ReadMode, Rescue, Task, stopping};
+use crate::node::{Outcome, ReadMode, Rescue, Task, stopping};
 
 /// [`route`], with the check of a change for all shards that completes on this node.
 #[inline]
@@ -68,13 +68,18 @@ fn route(
                 Some(range) => Task::Listing(Box::new(range), db, mode),
                 None if matches!(*read, ViewRead::Backup(BackupKind::Stale)) => Task::Rescue(Rescue::State),
                 // Tools compute writes from a backup, so it must not depend on a lease's clock.
-                None => Task::in_database(db, Operation::View(ReadMode::Quorum)),
+                None => Task::View(db, ReadMode::Quorum),
             };
             (Continuation::View(read), task)
         }
         Action::Feed { prefix, from } => (
             Continuation::Feed(Box::new(cx.session.access().clone())),
-            Task::in_database(db, Operation::Feed { prefix, from, mode }),
+            Task::Feed {
+                db,
+                prefix,
+                from,
+                mode,
+            },
         ),
     };
     if cx.link.is_some() && recover(cx, &mut task, &continuation) {

@@ -25,7 +25,7 @@ pub(super) fn write_task(cx: &Context<'_>, retry_id: RetryId, mut mutation: Muta
     if let Some(script) = mutation.first_script_mut() {
         script.grants = cx.session.access().grants();
         // A retry would get the report from the cached reply.
-        if retry_id == RetryId::None && cx.service.node.reports_scripts() {
+        if retry_id == RetryId::None {
             script.reporting.keys = cx.tracking.as_deref().is_some_and(|own| !own.options.bcast);
             script.reporting.commands = cx.service.monitors.is_active();
         }

@@ -9,7 +9,7 @@ use crate::client::connection::state::{
 use crate::client::protocol::reply::Response;
 use crate::client::service::denials::Denial;
 use crate::kv::{Code, Error, Reply, Revisions};
-use crate::node::{Operation, RedisMode, Task};
+use crate::node::{RedisMode, Task};
 
 /// The messages whose receivers on other members are requested when EXEC starts. The rest follow the commit.
 const EARLY_MESSAGES_MAX: usize = 1024;
@@ -87,7 +87,7 @@ pub(super) fn route_transaction(
         }
         NodeRequest::Local(parts) if parts.iter().any(|(_, part)| part.is_deferred()) => {
             let execution = Box::new(Execution { parts, commands });
-            (Continuation::Exec(execution), Operation::Status.into())
+            (Continuation::Exec(execution), Task::Status)
         }
         NodeRequest::Local(parts) => {
             cx.database.on_executed();

@@ -11,8 +11,8 @@ use crate::client::Options;
 use crate::client::connection::reply::large_read;
 use crate::client::protocol::reply::Encoding;
 use crate::client::testing::fake::Fake;
-use crate::kv::Read;
-use crate::node::{MemoryState, Operation, Outcome, ReadMode};
+use crate::kv::{DbIndex, Read};
+use crate::node::{MemoryState, Outcome, ReadMode, Task};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -224,7 +224,7 @@ async fn a_large_read_gets_busy_if_its_turn_does_not_come() {
     node.ledger().set_free(MemoryState::Critical, 2 << 20);
     let mut unread = replies.share();
     unread.set(2 << 20);
-    let Some(Outcome::View(view)) = node.ask(Operation::View(ReadMode::Stale)).await else {
+    let Some(Outcome::View(view)) = node.ask(Task::View(DbIndex::ZERO, ReadMode::Stale)).await else {
         panic!("no view")
     };
     let _turn = replies.overdraft(|| false).await;

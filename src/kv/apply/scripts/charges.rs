@@ -9,7 +9,6 @@
 
 use crate::base::limits::{EXECUTION_MAX_BYTES, EXECUTION_MIN_BYTES, SCRIPT_COPIES};
 use crate::kv::apply::encoding::FIXED_FIELDS_BYTES;
-use crate::kv::legacy::rules;
 use crate::kv::ops::flags::ADDS_NO_DATA;
 use crate::kv::{Error, ExecutionBudget, FeatureLevel, Mutation, STEPS_MAX, SizeLimits, err};
 

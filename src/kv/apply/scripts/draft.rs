@@ -8,7 +8,6 @@ use super::effects::Effects;
 use crate::kv::apply::control::level_too_low;
 use crate::kv::codec::reply::encode_reply_within;
 use crate::kv::commands::scripts::AddScript;
-use crate::kv::legacy::rules;
 use crate::kv::ops::Operation;
 use crate::kv::state::sha::Sha;
 use crate::kv::{
@@ -164,7 +163,7 @@ impl<'a> Draft<'a> {
             return Ok(error.moved_slot().map_or(error, |_| err(text)).into());
         }
         self.lookups += self.store.db(self.db).lookups_of(&statement);
-        let mut write = match statement {
+        let write = match statement {
             Statement::Read(read) => {
                 self.check_due(read.scope())?;
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);

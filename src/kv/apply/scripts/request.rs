@@ -5,7 +5,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::kv::apply::encoding::{EXTENDED_SCRIPT_REQUEST, SCRIPT_REQUEST};
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
-use crate::kv::legacy::rules;
 use crate::kv::ops::flags::{ONLY_REMOVES, OpFlags, RETURNS_VALUES};
 use crate::kv::ops::{Feature, Operation};
 use crate::kv::{

@@ -5,7 +5,7 @@
 use super::metadata::Revision;
 use crate::kv::commands::prelude::*;
 use crate::kv::legacy::rules;
-use crate::kv::{FeatureLevel, Get, ValueType};
+use crate::kv::{FeatureLevel, ValueType};
 
 /// The approximate overhead of a key, and what a collection adds to it. `ONCE` and `SEQ` cache replies, so the numbers
 /// of a released feature level never change.
@@ -143,5 +143,4 @@ impl ReadOp for Describe {
                 .collect(),
         ))
     }
-
 }

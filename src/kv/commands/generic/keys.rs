@@ -225,7 +225,6 @@ impl WriteOp for CopyAcross {
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         copy_key(db, &self.from, &self.to, self.db, self.replace, budget)
     }
-
 }
 
 impl WriteOp for Move {

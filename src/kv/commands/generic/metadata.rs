@@ -1,6 +1,5 @@
 //! Reads of a key's metadata: `EXISTS`, `TYPE`, `REV`, and the revisions for `WATCH`.
 
-use crate::kv::Read;
 use crate::kv::commands::prelude::*;
 
 impl<A: Parsed> CommandSpec<A> {
@@ -50,7 +49,6 @@ impl ReadOp for Touch {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Ok(count_present(db, &self.keys))
     }
-
 }
 
 impl ReadOp for Type {

@@ -175,7 +175,13 @@ fn the_settings_are_validated_hashed_and_kept() {
 
 #[test]
 fn a_configuration_applies_only_when_it_changes() {
-    let configure = |mode| DeliveryKeys { mode, except: None }.entry(FeatureLevel::V7);
+    let configure = |mode| {
+        DeliveryKeys {
+            mode,
+            except: Some(Default::default()),
+        }
+        .entry()
+    };
     let mut store = Store::at_latest_level();
     apply(&mut store, configure(DeliveryMode::AtMostOnce));
     apply(&mut store, at_least_once(""));

@@ -7,8 +7,8 @@ const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 const LOCK_MS: i64 = 600_000;
 
-fn expiring(key: &'static str, at: Moment) -> Operation {
-    Operation::Write(Command::Set {
+fn expiring(key: &'static str, at: Moment) -> Task {
+    Task::command(Command::Set {
         key: key.into(),
         value: "v".into(),
         condition: Condition::Always,
@@ -35,13 +35,13 @@ impl World {
             .filter(|id| !self.cut.contains(id))
             .collect();
         for id in ids {
-            assert_eq!(self.reply(id, Operation::Write(set("stamp", "v"))), Reply::Ok);
+            assert_eq!(self.reply(id, Task::command(set("stamp", "v"))), Reply::Ok);
             let expected = at_ms - self.now.wall_ms as i64;
             let query = Query::TimeToLive {
                 key: key.into(),
                 milliseconds: true,
             };
-            let ttl = self.reply(id, Operation::Query(query, ReadMode::Quorum));
+            let ttl = self.reply(id, Task::query(query, ReadMode::Quorum));
             let range = expected - 100..=expected + 100 + late_ms;
             assert!(
                 matches!(ttl, Reply::Integer(ms) if range.contains(&ms)),
@@ -113,7 +113,7 @@ impl World {
 
     /// Returns the new leader, whose time lags by a downtime of 100 s.
     fn restart_without_reports(&mut self) -> u64 {
-        assert_eq!(self.reply(1, Operation::Write(set("a", "v"))), Reply::Ok);
+        assert_eq!(self.reply(1, Task::command(set("a", "v"))), Reply::Ok);
         self.now.wall_ms += 100_000;
         self.loses_reports = true;
         self.restart_all();
@@ -246,7 +246,7 @@ fn a_leader_that_cannot_record_its_lag_during_a_transfer_keeps_waiting() {
     let leader = world.restart_without_reports();
     let (target, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     world.loses = |envelope| matches!(envelope.message, Message::TimeoutNow(_));
-    let _transfer = world.ask(leader, Operation::Transfer(Some(NodeId(target))));
+    let _transfer = world.ask(leader, Task::Transfer(Some(NodeId(target))));
     world.pass(10);
     let report = Report {
         wall_ms: world.now.wall_ms,
@@ -264,7 +264,7 @@ fn a_leader_that_cannot_record_its_lag_during_a_transfer_keeps_waiting() {
 #[test]
 fn no_lease_ends_while_the_leader_waits_for_clocks() {
     let (mut world, _) = World::with_leader(3, |_| {});
-    let granted = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 }));
+    let granted = world.reply(1, Task::command(Command::GrantLease { ttl_ms: 1000 }));
     let Reply::Integer(id) = granted else {
         panic!("{granted:?}")
     };
@@ -272,7 +272,7 @@ fn no_lease_ends_while_the_leader_waits_for_clocks() {
     world.pass(5000);
     world.loses_reports = false;
     world.pass(1100);
-    let renewal = Operation::Write(Command::RenewLease { id: id as u64 });
+    let renewal = Task::command(Command::RenewLease { id: id as u64 });
     assert_eq!(world.reply(leader % 3 + 1, renewal), Reply::Integer(1000));
 }
 

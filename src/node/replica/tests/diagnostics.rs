@@ -135,10 +135,10 @@ fn a_partition_is_seen_from_both_sides_and_does_not_flood_the_recorder() {
 #[test]
 fn snapshots_and_membership_changes_are_recorded() {
     let mut world = led_by_node_1();
-    assert_eq!(world.reply(1, Operation::Snapshot), Reply::Ok);
+    assert_eq!(world.reply(1, Task::Snapshot), Reply::Ok);
     assert_recorded(&mut world, 1, "wrote a snapshot up to index");
     assert_eq!(
-        world.reply(1, Operation::Change(MembershipChange::Remove(NodeId(3)))),
+        world.reply(1, Task::Change(MembershipChange::Remove(NodeId(3)))),
         Reply::Ok
     );
     assert_recorded(

@@ -2,7 +2,6 @@
 
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
-use crate::node::AnyOperation;
 
 pub(super) const SLOW: &str = "for _ = 1, 1e6 do end return redis.call('INCR', 'n')";
 
@@ -77,7 +76,7 @@ fn a_script_with_a_large_heap_runs_once_on_the_worker() {
 #[test]
 fn a_lease_outlasts_a_long_script_and_ends_after_it() {
     let mut world = with_budget();
-    world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 3000 }));
+    world.reply(1, Task::command(Command::GrantLease { ttl_ms: 3000 }));
     let _script = submit(&mut world, 1, eval(SLOW));
     world.pass(10_000);
     run_worker(&mut world, 1);
@@ -217,7 +216,7 @@ fn writes_stay_out_of_the_log_behind_any_slow_entry() {
 #[test]
 fn writes_to_a_cache_that_are_still_in_flight_do_not_make_another_write_fail() {
     let mut world = cluster(|options| options.max_memory_bytes = 10_000);
-    call(&mut world, 1, AnyOperation::set_cache_database(1));
+    call(&mut world, 1, Task::set_cache_database(1));
     let set = || command(&["SET", "k", &"v".repeat(6000)]);
     let writes = [set().in_database(1).unwrap(), set()].map(|write| submit(&mut world, 1, write));
     world.pass(500);

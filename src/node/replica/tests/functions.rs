@@ -25,7 +25,7 @@ fn loaded() -> World {
 #[test]
 fn a_library_survives_a_snapshot_a_restart_and_a_new_leader() {
     let mut world = loaded();
-    assert_eq!(world.reply(3, Operation::Snapshot), Reply::Ok);
+    assert_eq!(world.reply(3, Task::Snapshot), Reply::Ok);
     world.restart(3);
     world.pass(1100);
     world.transfer_to(3);

@@ -4,8 +4,8 @@ use super::execution::with_budget;
 use super::scripts::{eval, run_worker, submit};
 use super::*;
 
-fn on_lease(key: &'static str, id: u64) -> Operation {
-    Operation::Write(Command::Set {
+fn on_lease(key: &'static str, id: u64) -> Task {
+    Task::command(Command::Set {
         key: Bytes::from_static(key.as_bytes()),
         value: Bytes::from_static(b"v"),
         condition: Condition::Always,
@@ -15,14 +15,14 @@ fn on_lease(key: &'static str, id: u64) -> Operation {
 }
 
 fn grant(world: &mut World, node: u64, ttl_ms: u64) -> u64 {
-    match world.reply(node, Operation::Write(Command::GrantLease { ttl_ms })) {
+    match world.reply(node, Task::command(Command::GrantLease { ttl_ms })) {
         Reply::Integer(id) => id as u64,
         other => panic!("no lease: {other:?}"),
     }
 }
 
 fn keep_alive(world: &mut World, node: u64, id: u64) -> Reply {
-    world.reply(node, Operation::Write(Command::RenewLease { id }))
+    world.reply(node, Task::command(Command::RenewLease { id }))
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_clock_jump_expires_no_lease_that_is_kept_alive() {
 fn a_clock_jump_expires_no_lease_that_is_being_granted() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let ttl_ms = 800;
-    let mut granted = world.ask(leader, Operation::Write(Command::GrantLease { ttl_ms }));
+    let mut granted = world.ask(leader, Task::command(Command::GrantLease { ttl_ms }));
     world.now.wall_ms += 10_000;
     world.pass(300);
     let Some(Reply::Integer(id)) = answer(&mut granted) else {

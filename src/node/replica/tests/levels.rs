@@ -52,7 +52,7 @@ fn the_level_passes_the_floor_when_no_member_is_old_absent_or_pinned() {
 #[test]
 fn a_pin_below_the_level_lowers_nothing_and_is_a_problem() {
     let (mut world, _) = World::with_leader(1, |_| {});
-    assert_eq!(world.reply(1, Operation::Snapshot), Reply::Ok);
+    assert_eq!(world.reply(1, Task::Snapshot), Reply::Ok);
     world.pinned = vec![1];
     world.restart(1);
     world.wait_for_leader();

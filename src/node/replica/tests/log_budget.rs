@@ -68,7 +68,7 @@ fn a_long_log_is_not_full_after_a_restart_or_a_large_delete() {
         .map(|key: usize| (key.to_string().into(), Bytes::new()))
         .collect();
     assert_eq!(
-        world.reply(1, Operation::Write(Command::MultiSet { pairs })),
+        world.reply(1, Task::command(Command::MultiSet { pairs })),
         Reply::Ok
     );
     assert_eq!(put(&mut world, 0), Reply::Ok);

@@ -4,16 +4,15 @@ use super::execution::with_budget;
 use super::scripts::{call, command, eval, submit};
 use super::*;
 use crate::kv::{BEYOND_MAX_MEMORY, FeatureLevel, Policy, SetEviction, Write};
-use crate::node::AnyOperation;
 
 const RESIDENT_LIMIT: u64 = 64 << 20;
 
 /// Commands with `; ` between them are a transaction.
-fn operation(line: &str) -> AnyOperation {
+fn operation(line: &str) -> Task {
     let steps = Vec::from_iter(line.split("; ").map(|step| Vec::from_iter(step.split(' '))));
     match &steps[..] {
         [args] => command(args),
-        _ => AnyOperation::transaction(&Vec::from_iter(steps.iter().map(Vec::as_slice))).unwrap(),
+        _ => Task::transaction(&Vec::from_iter(steps.iter().map(Vec::as_slice))).unwrap(),
     }
 }
 
@@ -26,7 +25,7 @@ fn run(world: &mut World, line: &str) -> Reply {
 /// The tests write to database 0.
 fn configure(world: &mut World, cache: u16, max_bytes: u64) {
     assert_eq!(
-        call(world, 1, AnyOperation::set_limited_cache(cache, max_bytes)),
+        call(world, 1, Task::set_limited_cache(cache, max_bytes)),
         Reply::Ok
     );
 }
@@ -153,7 +152,7 @@ fn the_log_and_the_history_scale_with_maxmemory() {
 fn after_a_lower_limit_writes_wait_only_for_their_own_size_and_the_state_still_shrinks() {
     let mut world = with_budget();
     store_counters(&mut world, 10_000);
-    let _inbox = submit(&mut world, 1, AnyOperation::set_limited_cache(0, 64_000));
+    let _inbox = submit(&mut world, 1, Task::set_limited_cache(0, 64_000));
     while evicted(&mut world) == 0 {
         assert!(world.round());
     }
@@ -353,11 +352,7 @@ fn the_eviction_for_a_write_spares_its_sources() {
         ),
     ] {
         let mut world = limited(20_000, true);
-        call(
-            &mut world,
-            1,
-            AnyOperation(Write::new(policy().into(), None).into()),
-        );
+        call(&mut world, 1, Write::new(policy().into(), None).into());
         run(&mut world, &format!("SET first {value:.1000} EX 1000"));
         for n in 0..17 {
             run(&mut world, &format!("SET {n} {value:.1000} EX 9999"));
@@ -403,7 +398,7 @@ fn without_eviction_the_write_that_passes_maxmemory_is_the_last() {
 #[test]
 fn a_new_leader_without_memory_decides_on_a_retry_once_it_has_applied_its_log() {
     let once = |token: &'static str| {
-        Operation::Write(Command::Once {
+        Task::command(Command::Once {
             token: token.into(),
             window_ms: 60_000,
             command: Box::new(set(token, "123456")),
@@ -412,7 +407,7 @@ fn a_new_leader_without_memory_decides_on_a_retry_once_it_has_applied_its_log() 
     let (mut world, old) = World::with_leader(3, |options| options.max_memory_bytes = 10);
     assert_eq!(world.reply(old, once("a")), Reply::Ok);
     let new = 1 + old % 3;
-    let _transfer = world.ask(old, Operation::Transfer(Some(NodeId(new))));
+    let _transfer = world.ask(old, Task::Transfer(Some(NodeId(new))));
     while !world.machine(new).raft().is_leader() {
         assert!(world.round());
     }

@@ -3,7 +3,6 @@
 use super::execution::with_budget;
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
-use crate::node::AnyOperation;
 
 const LIMIT: u64 = 64 << 20;
 
@@ -141,7 +140,7 @@ fn a_lease_outlasts_the_paced_writes_before_its_renewal() {
         let (mut world, value) = (with_budget(), "v".repeat(1_100_000));
         call(&mut world, 1, command(&["SET", "k", &value]));
         extend_deadlines(&mut world, extra_ms);
-        let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 }))
+        let Reply::Integer(lease) = world.reply(1, Task::command(Command::GrantLease { ttl_ms: 1000 }))
         else {
             panic!("no lease")
         };
@@ -228,7 +227,7 @@ fn large_replies_delay_other_writes_for_a_second_at_most() {
 #[test]
 fn queued_scripts_are_paced_and_a_lease_outlasts_them() {
     let mut world = with_budget();
-    let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 700 })) else {
+    let Reply::Integer(lease) = world.reply(1, Task::command(Command::GrantLease { ttl_ms: 700 })) else {
         panic!("no lease")
     };
     world.machine(1).hold_memory(LIMIT / 8 * 9, LIMIT);
@@ -347,7 +346,7 @@ fn a_transaction_waits_for_unsettled_memory_and_gets_it_only_if_it_is_free() {
     let renames = [&["RENAME", "a", "b"][..], &["RENAME", "b", "a"]].repeat(20);
     world.machine(1).on_resident_memory(LIMIT, LIMIT);
     for (is_freed, expected) in [(false, "ExecAbort"), (true, "List([Ok")] {
-        let mut inbox = submit(&mut world, 1, AnyOperation::transaction(&renames).unwrap());
+        let mut inbox = submit(&mut world, 1, Task::transaction(&renames).unwrap());
         world.pass(300);
         assert_eq!(answer(&mut inbox), None);
         if is_freed {
@@ -362,7 +361,7 @@ fn a_transaction_waits_for_unsettled_memory_and_gets_it_only_if_it_is_free() {
 #[test]
 fn a_cache_fits_the_fullest_voter_and_a_passing_peak_evicts_nothing() {
     let mut world = with_budget();
-    call(&mut world, 1, AnyOperation::set_cache_database(0));
+    call(&mut world, 1, Task::set_cache_database(0));
     for n in 0..20 {
         call(
             &mut world,

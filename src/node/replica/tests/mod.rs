@@ -28,6 +28,7 @@ mod slow_entries;
 mod snapshots;
 mod space;
 mod streams;
+mod tasks;
 mod tracking;
 mod waiters;
 
@@ -43,8 +44,8 @@ use crate::kv::{
 };
 use crate::node::{
     APPLY_WRITTEN_BYTES, Answer, Filled, Host, Incoming, MachineOptions as Options, MembershipChange, Now,
-    Operation, Outcome, Outgoing, ReadMode, Replica, Request, Settings, SnapshotEvent, Stamp, Submission,
-    persist_batch, read_snapshot, write_snapshot,
+    Outcome, Outgoing, ReadMode, Replica, Settings, SnapshotEvent, Stamp, Task, Tasks, persist_batch,
+    read_snapshot, write_snapshot,
 };
 use crate::raft::{
     self, Batch, EntryId, Envelope, Heartbeat, HeartbeatResponse, Index, Membership, Message, NodeId,
@@ -385,7 +386,7 @@ impl World {
     }
 
     fn transfer_to(&mut self, id: u64) {
-        assert_eq!(self.reply(id, Operation::Transfer(Some(NodeId(id)))), Reply::Ok);
+        assert_eq!(self.reply(id, Task::Transfer(Some(NodeId(id)))), Reply::Ok);
     }
 
     fn has_problem(&mut self, id: u64, text: &str) -> bool {
@@ -616,19 +617,10 @@ impl World {
         machine.on_free_space(bytes, effects);
     }
 
-    fn ask(&mut self, id: u64, operation: Operation) -> mpsc::UnboundedReceiver<Answer> {
+    fn ask(&mut self, id: u64, operation: Task) -> mpsc::UnboundedReceiver<Answer> {
         let (answers, inbox) = mpsc::unbounded_channel();
-        let requests = vec![Request { ticket: 7, operation }];
         let (machine, effects) = self.nodes.get_mut(&id).unwrap();
-        let at = self.now.at;
-        machine.submit(
-            Submission {
-                requests,
-                answers,
-                at,
-            },
-            effects,
-        );
+        machine.submit_tasks(Tasks::new(vec![(7, operation)], answers, self.now.at), effects);
         inbox
     }
 
@@ -652,10 +644,10 @@ impl World {
     }
 
     fn write(&mut self, id: u64, command: Command) -> mpsc::UnboundedReceiver<Answer> {
-        self.ask(id, Operation::Write(command))
+        self.ask(id, Task::command(command))
     }
 
-    fn reply(&mut self, id: u64, operation: Operation) -> Reply {
+    fn reply(&mut self, id: u64, operation: Task) -> Reply {
         let mut inbox = self.ask(id, operation);
         self.pass(50);
         answer(&mut inbox).expect("an answer within 50 ms")
@@ -732,8 +724,8 @@ fn set(key: &'static str, value: &'static str) -> Command {
     }
 }
 
-fn get(key: &'static str) -> Operation {
-    Operation::Query(Query::Get(Bytes::from_static(key.as_bytes())), ReadMode::Quorum)
+fn get(key: &'static str) -> Task {
+    Task::query(Query::Get(Bytes::from_static(key.as_bytes())), ReadMode::Quorum)
 }
 
 fn value(text: &'static str) -> Reply {
@@ -745,7 +737,7 @@ fn any_node_accepts_any_request() {
     for n in [1, 3, 5] {
         let (mut world, _) = World::with_leader(n, |_| {});
         for id in 1..=n {
-            assert_eq!(world.reply(id, Operation::Write(set("k", "v"))), Reply::Ok);
+            assert_eq!(world.reply(id, Task::command(set("k", "v"))), Reply::Ok);
             for reader in 1..=n {
                 assert_eq!(
                     world.reply(reader, get("k")),
@@ -922,7 +914,7 @@ fn a_write_that_could_not_be_forwarded_stays_ahead_of_later_ones() {
 fn concurrent_transfer_requests_cause_one_leadership_transfer() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let term = world.machine(leader).raft().term();
-    let mut answers = [(); 2].map(|()| world.ask(leader, Operation::Transfer(None)));
+    let mut answers = [(); 2].map(|()| world.ask(leader, Task::Transfer(None)));
     world.pass(1000);
     let answers = answers.each_mut().map(answer);
     assert_eq!(answers, [const { Some(Reply::Ok) }; 2]);
@@ -964,10 +956,10 @@ fn limits_are_enforced_with_their_error_codes() {
     world.free_space(1 + leader % 3, 10_000);
     world.settle();
     assert_eq!(
-        code(Some(world.reply(leader, Operation::Write(set("key", "value"))))),
+        code(Some(world.reply(leader, Task::command(set("key", "value"))))),
         Some(Code::Oom)
     );
-    assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(set("k", "v"))), Reply::Ok);
     let _waiting = [world.ask(leader, get("k")), world.ask(leader, get("k"))];
     let mut third = world.ask(leader, get("k"));
     assert_eq!(code(answer(&mut third)), Some(Code::Busy));
@@ -989,13 +981,13 @@ fn the_bytes_of_writes_waiting_for_a_leader_are_bounded() {
     world.pass(4100);
     assert_eq!(code(answer(&mut writes[0])), Some(Code::ClusterDown));
     world.nodes.get_mut(&other).unwrap().1.rejects_calls = false;
-    let reply = world.reply(other, Operation::Write(set("k", "v")));
+    let reply = world.reply(other, Task::command(set("k", "v")));
     assert_eq!(reply, Reply::Ok, "there is room again");
 }
 
 /// Sets a key that expires after 500 ms.
-fn expiring(key: String) -> Operation {
-    Operation::Write(Command::Set {
+fn expiring(key: String) -> Task {
+    Task::command(Command::Set {
         key: key.into(),
         value: Bytes::from_static(b"v"),
         condition: Condition::Always,
@@ -1040,12 +1032,12 @@ fn a_transfer_replies_when_another_node_leads() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let target = 1 + leader % 3;
     let caller = 1 + target % 3;
-    let mut inbox = world.ask(caller, Operation::Transfer(Some(NodeId(target))));
+    let mut inbox = world.ask(caller, Task::Transfer(Some(NodeId(target))));
     world.pass(100);
     assert_eq!(answer(&mut inbox), Some(Reply::Ok));
     assert!(world.machine(target).is_leader());
     assert_eq!(
-        code(Some(world.reply(caller, Operation::Transfer(Some(NodeId(9)))))),
+        code(Some(world.reply(caller, Task::Transfer(Some(NodeId(9)))))),
         Some(Code::Err)
     );
 }
@@ -1056,7 +1048,7 @@ fn a_slow_transfer_replies_within_the_request_timeout() {
     let (mut world, leader) = World::with_leader(3, |options| options.request_timeout_ms = 100);
     let target = 1 + leader % 3;
     world.cut = vec![target];
-    let mut inbox = world.ask(leader, Operation::Transfer(Some(NodeId(target))));
+    let mut inbox = world.ask(leader, Task::Transfer(Some(NodeId(target))));
     world.pass(50);
     assert_eq!(answer(&mut inbox), None);
     world.pass(60);
@@ -1070,10 +1062,10 @@ fn trap_3_35_the_state_of_the_majority_is_authoritative() {
     for leads in [false, true] {
         let (mut world, leader) = World::with_leader(3, |_| {});
         let wrong = if leads { leader } else { 1 + leader % 3 };
-        assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
+        assert_eq!(world.reply(leader, Task::command(set("k", "v"))), Reply::Ok);
         world.pass(100);
         world.falsify(wrong);
-        assert_eq!(world.reply(leader, Operation::Write(set("a", "1"))), Reply::Ok);
+        assert_eq!(world.reply(leader, Task::command(set("a", "1"))), Reply::Ok);
         world.pass(3000);
         assert_eq!(code(Some(world.reply(wrong, get("k")))), Some(Code::ClusterDown));
         let problems = world.machine(wrong).status().problems;
@@ -1084,7 +1076,7 @@ fn trap_3_35_the_state_of_the_majority_is_authoritative() {
         // Even if leadership is transferred to it, the diverged node gives it up.
         let leader = world.wait_for_leader();
         assert_ne!(leader, wrong);
-        let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
+        let to_wrong = Task::Transfer(Some(NodeId(wrong)));
         assert_rejected(&world.reply(leader, to_wrong), "has diverged");
         world
             .machine(leader)
@@ -1100,7 +1092,7 @@ fn trap_3_35_the_state_of_the_majority_is_authoritative() {
             let named = format!("node {wrong} has diverged from the other members: see STATUS on that node");
             assert_eq!(world.machine(id).status().problems, [named]);
         }
-        assert_eq!(world.reply(leader, Operation::Write(set("a", "2"))), Reply::Ok);
+        assert_eq!(world.reply(leader, Task::command(set("a", "2"))), Reply::Ok);
     }
 }
 
@@ -1108,11 +1100,11 @@ fn trap_3_35_the_state_of_the_majority_is_authoritative() {
 fn the_leaders_state_breaks_a_tie_until_a_third_is_known() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (other, away) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(set("k", "v"))), Reply::Ok);
     world.pass(100);
     world.cut = vec![away];
     world.falsify(leader);
-    assert_eq!(world.reply(leader, Operation::Write(set("a", "1"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(set("a", "1"))), Reply::Ok);
     world.pass(3000);
     assert_eq!(code(Some(world.reply(other, get("k")))), Some(Code::ClusterDown));
     assert_eq!(world.reply(leader, get("k")), value("wrong"));
@@ -1128,14 +1120,14 @@ fn the_leaders_state_breaks_a_tie_until_a_third_is_known() {
 fn a_diverged_node_stays_diverged_while_it_leads() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (wrong, away) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(set("k", "v"))), Reply::Ok);
     world.pass(100);
     world.falsify(wrong);
-    assert_eq!(world.reply(leader, Operation::Write(set("a", "1"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(set("a", "1"))), Reply::Ok);
     world.pass(3000);
     world.cut = vec![away];
     world.pass(3000);
-    let to_wrong = Operation::Transfer(Some(NodeId(wrong)));
+    let to_wrong = Task::Transfer(Some(NodeId(wrong)));
     assert_rejected(&world.reply(leader, to_wrong), "has diverged");
     world
         .machine(leader)
@@ -1188,8 +1180,8 @@ fn pipelined_writes_do_not_exceed_the_memory_limit() {
     let delete = Command::Delete {
         keys: vec![Bytes::from_static(b"a")],
     };
-    assert_eq!(world.reply(leader, Operation::Write(delete)), Reply::Integer(1));
-    assert_eq!(world.reply(leader, Operation::Write(set("f", "xyz"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(delete)), Reply::Integer(1));
+    assert_eq!(world.reply(leader, Task::command(set("f", "xyz"))), Reply::Ok);
 }
 
 /// Each request is short but rewrites 4 MiB, so heartbeats must go out between them.
@@ -1233,8 +1225,7 @@ fn leases_with_many_keys_are_revoked_over_several_iterations() {
     let (mut world, leader) = World::with_leader(1, |_| {});
     let mut leases = Vec::new();
     for _ in 0..4 {
-        let Reply::Integer(id) =
-            world.reply(leader, Operation::Write(Command::GrantLease { ttl_ms: 60_000 }))
+        let Reply::Integer(id) = world.reply(leader, Task::command(Command::GrantLease { ttl_ms: 60_000 }))
         else {
             panic!("no lease")
         };
@@ -1262,7 +1253,7 @@ fn leases_with_many_keys_are_revoked_over_several_iterations() {
         steps,
     };
     assert_rejected(
-        &world.reply(leader, Operation::Write(transaction)),
+        &world.reply(leader, Task::command(transaction)),
         "more than 10000 keys together",
     );
     let answers: Vec<_> = leases.iter().map(|id| world.write(leader, revoke(id))).collect();
@@ -1285,7 +1276,7 @@ fn leases_with_many_keys_are_revoked_over_several_iterations() {
 #[test]
 fn writes_that_do_not_grow_the_state_succeed_when_memory_is_full() {
     let (mut world, leader) = World::with_leader(3, |options| options.max_memory_bytes = 10);
-    let mut write = |key, value| world.reply(leader, Operation::Write(set(key, value)));
+    let mut write = |key, value| world.reply(leader, Task::command(set(key, value)));
     assert_eq!(write("a", "123456789"), Reply::Ok);
     assert_eq!(write("a", "987654321"), Reply::Ok);
     assert_eq!(write("a", "1234567"), Reply::Ok);
@@ -1296,11 +1287,11 @@ fn writes_that_do_not_grow_the_state_succeed_when_memory_is_full() {
         by: 8,
     };
     assert_eq!(
-        world.reply(leader, Operation::Write(increment.clone())),
+        world.reply(leader, Task::command(increment.clone())),
         Reply::Integer(9)
     );
     assert_eq!(
-        code(Some(world.reply(leader, Operation::Write(increment)))),
+        code(Some(world.reply(leader, Task::command(increment)))),
         Some(Code::Oom)
     );
     // The limit also holds while other writes are in flight.
@@ -1319,10 +1310,7 @@ fn a_write_whose_reply_is_too_long_to_cache_is_rejected_before_execution() {
         offset: 70_000,
         value: Bytes::from_static(b"x"),
     };
-    assert_eq!(
-        world.reply(leader, Operation::Write(long)),
-        Reply::Integer(70_001)
-    );
+    assert_eq!(world.reply(leader, Task::command(long)), Reply::Integer(70_001));
     let once = Command::Once {
         token: Bytes::from_static(b"t"),
         window_ms: 60_000,
@@ -1331,7 +1319,7 @@ fn a_write_whose_reply_is_too_long_to_cache_is_rejected_before_execution() {
         }),
     };
     assert_eq!(
-        code(Some(world.reply(leader, Operation::Write(once)))),
+        code(Some(world.reply(leader, Task::command(once)))),
         Some(Code::Err)
     );
     assert_ne!(world.reply(leader, get("k")), Reply::Nil, "nothing was done");
@@ -1341,15 +1329,15 @@ fn a_write_whose_reply_is_too_long_to_cache_is_rejected_before_execution() {
 fn a_retry_gets_its_cached_reply_when_memory_is_full() {
     let (mut world, leader) = World::with_leader(3, |options| options.max_memory_bytes = 4);
     let once = || {
-        Operation::Write(Command::Once {
+        Task::command(Command::Once {
             token: Bytes::from_static(b"t"),
             window_ms: 60_000,
             command: Box::new(set("k", "v")),
         })
     };
     assert_eq!(world.reply(leader, once()), Reply::Ok);
-    assert_eq!(world.reply(leader, Operation::Write(set("a", "b"))), Reply::Ok);
-    let growing = Operation::Write(set("c", "d"));
+    assert_eq!(world.reply(leader, Task::command(set("a", "b"))), Reply::Ok);
+    let growing = Task::command(set("c", "d"));
     assert_eq!(code(Some(world.reply(leader, growing))), Some(Code::Oom));
     assert_eq!(world.reply(leader, once()), Reply::Ok);
 }
@@ -1362,9 +1350,9 @@ fn pipelined_writes_keep_their_order_during_a_leadership_transfer() {
         for by in 1..=3 {
             let (mut world, leader) = World::with_leader(3, |_| {});
             if leader != from {
-                world.reply(leader, Operation::Transfer(Some(NodeId(from))));
+                world.reply(leader, Task::Transfer(Some(NodeId(from))));
             }
-            let transfer = world.ask(from, Operation::Transfer(Some(NodeId(to))));
+            let transfer = world.ask(from, Task::Transfer(Some(NodeId(to))));
             let mut expected = String::new();
             let mut answers = Vec::new();
             for n in 0..60u8 {
@@ -1429,10 +1417,7 @@ fn timeout_now_is_ignored_once_the_leader_has_appended_more_entries() {
 #[test]
 fn a_node_without_a_state_serves_no_stale_read() {
     let mut world = World::new(3, |_| {});
-    let stale = || match get("k") {
-        Operation::Query(query, _) => Operation::Query(query, ReadMode::Stale),
-        other => panic!("{other:?}"),
-    };
+    let stale = || Task::query(Query::Get("k".into()), ReadMode::Stale);
     let mut inbox = world.ask(1, stale());
     assert_eq!(code(answer(&mut inbox)), Some(Code::ClusterDown));
     world.wait_for_leader();
@@ -1445,13 +1430,13 @@ fn a_view_is_marked_old_after_flushall() {
     let (mut world, leader) = World::with_leader(1, |_| {});
     let pairs = (0..100).map(|k| (Bytes::from(format!("k{k}")), Bytes::new()));
     let pairs = pairs.collect();
-    world.reply(leader, Operation::Write(Command::MultiSet { pairs }));
-    let mut inbox = world.ask(leader, Operation::View(ReadMode::Stale));
+    world.reply(leader, Task::command(Command::MultiSet { pairs }));
+    let mut inbox = world.ask(leader, Task::View(kv::DbIndex::ZERO, ReadMode::Stale));
     let Outcome::View(view) = inbox.try_recv().unwrap().outcome else {
         panic!("no view")
     };
     assert!(!view.is_old());
-    world.reply(leader, Operation::Write(Command::FlushAll));
+    world.reply(leader, Task::command(Command::FlushAll));
     assert!(view.is_old());
 }
 
@@ -1494,14 +1479,14 @@ fn malformed_forwarded_requests_are_rejected() {
     assert_eq!(code(kv::decode_reply(reply).ok()), Some(Code::Err));
 }
 
-fn add(id: u64, voter: bool) -> Operation {
+fn add(id: u64, voter: bool) -> Task {
     let addresses = addresses(id);
     let id = NodeId(id);
-    Operation::Change(MembershipChange::Add { id, addresses, voter })
+    Task::Change(MembershipChange::Add { id, addresses, voter })
 }
 
-fn remove(id: u64) -> Operation {
-    Operation::Change(MembershipChange::Remove(NodeId(id)))
+fn remove(id: u64) -> Task {
+    Task::Change(MembershipChange::Remove(NodeId(id)))
 }
 
 impl World {
@@ -1544,13 +1529,13 @@ fn a_node_is_added_through_any_node_and_promoted_automatically() {
         waiting.contains("waiting to be added: run RAFT ADD 4 peer4 client4"),
         "{waiting}"
     );
-    let refused = code(Some(world.reply(4, Operation::Write(set("k", "v")))));
+    let refused = code(Some(world.reply(4, Task::command(set("k", "v")))));
     assert_eq!(refused, Some(Code::ClusterDown));
     let mut inbox = world.ask(1 + leader % 3, add(4, true));
     world.passes_until("a voter", |world| world.membership(leader).voters.len() == 4);
     world.pass(100);
     assert_eq!(answer(&mut inbox), Some(Reply::Ok));
-    assert_eq!(world.reply(4, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(4, Task::command(set("k", "v"))), Reply::Ok);
     assert_eq!(world.problems(4), "");
 }
 
@@ -1659,13 +1644,13 @@ fn assert_rejected(reply: &Reply, why: &str) {
 fn the_membership_cannot_change_while_a_rebuild_is_pending() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (rebuilt, other) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    world.ask(rebuilt, Operation::Rebuild);
+    world.ask(rebuilt, Task::Rebuild);
     world.passes_until("it may be rebuilt", |world| world.nodes[&rebuilt].1.rebuilding);
     assert_rejected(&world.reply(leader, remove(other)), "is about to be rebuilt");
     // However long marking the directory takes, the member stays silent and the leader stops counting on it.
     world.pass(10_000);
     assert_rejected(&world.reply(leader, remove(other)), "has not responded");
-    assert_rejected(&world.reply(other, Operation::Rebuild), "has not responded");
+    assert_rejected(&world.reply(other, Task::Rebuild), "has not responded");
 }
 
 /// No write could succeed under this leader, and another node may have space.
@@ -1678,8 +1663,8 @@ fn trap_3_34_a_leader_without_disk_space_transfers_leadership() {
         world.nodes.keys().any(|id| *id != leader && leads(id))
     });
     let next = world.wait_for_leader();
-    assert_eq!(world.reply(next, Operation::Write(set("k", "v"))), Reply::Ok);
-    assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(next, Task::command(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(set("k", "v"))), Reply::Ok);
     let measured = world.nodes[&leader].1.measured;
     world.pass(3000);
     assert!(
@@ -1687,7 +1672,7 @@ fn trap_3_34_a_leader_without_disk_space_transfers_leadership() {
         "also when nobody writes"
     );
     world.free_space(leader, 10_000);
-    assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(set("k", "v"))), Reply::Ok);
 }
 
 #[test]
@@ -1707,7 +1692,7 @@ fn a_removed_node_reports_its_removal_and_serves_nothing() {
     let members = |id| &world.nodes[&id].1.members;
     assert_eq!(members(gone).ids().count(), 0, "it dials nobody");
     assert!(!members(leader).contains(NodeId(gone)));
-    assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::command(set("k", "v"))), Reply::Ok);
 }
 
 #[test]
@@ -1729,17 +1714,17 @@ fn trap_3_47_a_removed_leader_replies_and_transfers_leadership() {
     });
     world.pass(1000);
     assert!(world.problems(leader).contains("this node was removed"));
-    assert_eq!(world.reply(other, Operation::Write(set("k", "w"))), Reply::Ok);
+    assert_eq!(world.reply(other, Task::command(set("k", "w"))), Reply::Ok);
 }
 
 #[test]
 fn trap_3_35_verify_names_diverged_nodes_and_fails_on_a_missing_hash() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
-    world.reply(leader, Operation::Write(set("k", "v")));
-    assert_eq!(world.reply(other, Operation::Verify), Reply::Ok);
+    world.reply(leader, Task::command(set("k", "v")));
+    assert_eq!(world.reply(other, Task::Verify), Reply::Ok);
     world.cut = vec![other];
-    let mut inbox = world.ask(leader, Operation::Verify);
+    let mut inbox = world.ask(leader, Task::Verify);
     world.pass(50);
     let Some(Reply::Error(error)) = answer(&mut inbox) else {
         panic!("one did not answer")
@@ -1754,21 +1739,15 @@ fn trap_3_35_verify_names_diverged_nodes_and_fails_on_a_missing_hash() {
 fn a_node_is_marked_to_be_rebuilt_unless_it_leads() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let other = 1 + leader % 3;
-    assert_eq!(
-        code(Some(world.reply(leader, Operation::Rebuild))),
-        Some(Code::Err)
-    );
-    let mut inbox = world.ask(other, Operation::Rebuild);
+    assert_eq!(code(Some(world.reply(leader, Task::Rebuild))), Some(Code::Err));
+    let mut inbox = world.ask(other, Task::Rebuild);
     world.pass(50);
     assert!(world.nodes[&other].1.rebuilding);
     assert_eq!(answer(&mut inbox), None, "not before the mark is durable");
     world.machine(other).on_rebuild_marked();
     assert_eq!(answer(&mut inbox), Some(Reply::Ok));
     let (mut alone, leader) = World::with_leader(1, |_| {});
-    assert_eq!(
-        code(Some(alone.reply(leader, Operation::Rebuild))),
-        Some(Code::Err)
-    );
+    assert_eq!(code(Some(alone.reply(leader, Task::Rebuild))), Some(Code::Err));
 }
 
 /// By then the leader's permission has expired, and it may have allowed another node to rebuild.
@@ -1776,7 +1755,7 @@ fn a_node_is_marked_to_be_rebuilt_unless_it_leads() {
 fn a_late_permission_to_rebuild_is_ignored() {
     let (mut world, leader) = World::with_leader(3, |options| options.request_timeout_ms = 60_000);
     let other = 1 + leader % 3;
-    let mut inbox = world.ask(other, Operation::Rebuild);
+    let mut inbox = world.ask(other, Task::Rebuild);
     world.now.ticks = world.now.ticks.after(11_000);
     let now = world.now;
     let (machine, effects) = world.nodes.get_mut(&other).unwrap();
@@ -1793,16 +1772,13 @@ fn a_late_permission_to_rebuild_is_ignored() {
 fn a_node_that_the_others_need_is_not_rebuilt() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let (first, second) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    drop(world.ask(first, Operation::Rebuild));
+    drop(world.ask(first, Task::Rebuild));
     world.pass(50);
-    assert_rejected(&world.reply(second, Operation::Rebuild), "is about to be rebuilt");
+    assert_rejected(&world.reply(second, Task::Rebuild), "is about to be rebuilt");
     let (mut world, leader) = World::with_leader(3, |_| {});
     world.cut = vec![1 + (leader + 1) % 3];
     world.pass(1000);
-    assert_rejected(
-        &world.reply(1 + leader % 3, Operation::Rebuild),
-        "a majority is 2",
-    );
+    assert_rejected(&world.reply(1 + leader % 3, Task::Rebuild), "a majority is 2");
 }
 
 /// A resyncing voter does not count towards quorums. The other voter alone could neither lead nor respond, so the
@@ -1811,10 +1787,7 @@ fn a_node_that_the_others_need_is_not_rebuilt() {
 fn one_of_two_voters_is_not_rebuilt() {
     let (mut world, leader) = World::with_leader(2, |_| {});
     let other = 3 - leader;
-    assert_eq!(
-        code(Some(world.reply(other, Operation::Rebuild))),
-        Some(Code::Err)
-    );
+    assert_eq!(code(Some(world.reply(other, Task::Rebuild))), Some(Code::Err));
     assert!(!world.nodes[&other].1.rebuilding);
 }
 

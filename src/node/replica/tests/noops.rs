@@ -4,23 +4,23 @@ use super::script_reads::{last_index, pipeline};
 use super::scripts::{call, cluster, command, eval, submit};
 use super::streams::{Inbox, replies};
 use super::*;
-use crate::node::{AnyOperation, InFlight, Tasks};
+use crate::node::{InFlight, Tasks};
 
-pub(super) fn line(text: &str) -> AnyOperation {
+pub(super) fn line(text: &str) -> Task {
     let commands = Vec::from_iter(text.split("; ").map(|step| Vec::from_iter(step.split(' '))));
     match &commands[..] {
         [single] => command(single),
-        steps => AnyOperation::transaction(&Vec::from_iter(steps.iter().map(Vec::as_slice))).unwrap(),
+        steps => Task::transaction(&Vec::from_iter(steps.iter().map(Vec::as_slice))).unwrap(),
     }
 }
 
 /// Submits each request of one connection as a batch of its own, without waiting for replies.
-fn one_by_one(world: &mut World, id: u64, operations: Vec<AnyOperation>) -> Inbox {
+fn one_by_one(world: &mut World, id: u64, operations: Vec<Task>) -> Inbox {
     let (answers, inbox) = mpsc::unbounded_channel();
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
     let mut in_flight = InFlight::default();
     for request in (0..).zip(operations) {
-        let mut tasks = Tasks::of_any(vec![request], answers.clone());
+        let mut tasks = Tasks::untimed(vec![request], answers.clone());
         tasks.in_flight = in_flight;
         in_flight.writes |= tasks.writes() > 0;
         in_flight.reads |= tasks.writes() == 0;
@@ -29,7 +29,7 @@ fn one_by_one(world: &mut World, id: u64, operations: Vec<AnyOperation>) -> Inbo
     inbox
 }
 
-fn entries(world: &mut World, operation: AnyOperation) -> u64 {
+fn entries(world: &mut World, operation: Task) -> u64 {
     let before = last_index(world);
     call(world, 1, operation);
     last_index(world) - before
@@ -82,7 +82,7 @@ fn the_log_replaces_the_lost_replies_of_a_pipeline() {
 }
 
 /// The replies to an empty pop and its successor, if a push follows the pop and the leader's responses are lost.
-fn lost_pop(send: fn(&mut World, u64, Vec<AnyOperation>) -> Inbox, successor: &str) -> Vec<Reply> {
+fn lost_pop(send: fn(&mut World, u64, Vec<Task>) -> Inbox, successor: &str) -> Vec<Reply> {
     let world = &mut cluster(|_| {});
     let mut inbox = send(world, 2, ["LPOP q", successor].map(line).into());
     let mut other = submit(world, 2, line("INCR n"));
@@ -188,7 +188,7 @@ fn a_removal_takes_an_entry_until_the_history_is_listed() {
 fn a_full_state_rejects_a_write_that_would_change_nothing() {
     let world = &mut cluster(|_| {});
     call(world, 1, line("SADD s a"));
-    call(world, 1, AnyOperation::set_limited_cache(1, 1));
+    call(world, 1, Task::set_limited_cache(1, 1));
     assert_eq!(code(Some(call(world, 1, line("SET k v XX")))), Some(Code::Oom));
     assert_eq!(entries(world, line("LPOP q")), 0);
 }

@@ -9,8 +9,8 @@ fn increment() -> Command {
     }
 }
 
-fn once(token: &'static str) -> Operation {
-    Operation::Write(Command::Once {
+fn once(token: &'static str) -> Task {
+    Task::command(Command::Once {
         token: Bytes::from_static(token.as_bytes()),
         window_ms: 60_000,
         command: Box::new(increment()),
@@ -20,7 +20,7 @@ fn once(token: &'static str) -> Operation {
 #[test]
 fn concurrent_duplicates_on_two_nodes_execute_once_with_equal_replies() {
     let (mut world, leader) = World::with_leader(3, |_| {});
-    world.reply(leader, Operation::Write(increment()));
+    world.reply(leader, Task::command(increment()));
     let mut inboxes: Vec<_> = (1..=3).map(|id| world.ask(id, once("t"))).collect();
     world.pass(100);
     for inbox in &mut inboxes {
@@ -32,12 +32,12 @@ fn concurrent_duplicates_on_two_nodes_execute_once_with_equal_replies() {
 #[test]
 fn a_retry_after_an_unknown_result_is_safe_with_the_next_leader() {
     let (mut world, old) = World::with_leader(3, |_| {});
-    let session = match world.reply(old, Operation::Write(Command::OpenSession { life_ms: 60_000 })) {
+    let session = match world.reply(old, Task::command(Command::OpenSession { life_ms: 60_000 })) {
         Reply::Integer(id) => id as u64,
         other => panic!("no session: {other:?}"),
     };
     let seq = || {
-        Operation::Write(Command::Seq {
+        Task::command(Command::Seq {
             session,
             n: 1,
             command: Box::new(increment()),
@@ -61,7 +61,7 @@ fn a_retry_after_an_unknown_result_is_safe_with_the_next_leader() {
 #[test]
 fn tokens_and_sessions_expire_automatically() {
     let (mut world, leader) = World::with_leader(3, |_| {});
-    let token = Operation::Write(Command::Once {
+    let token = Task::command(Command::Once {
         token: Bytes::from_static(b"t"),
         window_ms: 500,
         command: Box::new(Command::OpenSession { life_ms: 700 }),

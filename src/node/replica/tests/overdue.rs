@@ -5,7 +5,7 @@ use super::scripts::{call, command, eval, run_worker, submit};
 use super::streams::{Inbox, replies};
 use super::*;
 use crate::kv::{DbIndex, Scan, prefix_end};
-use crate::node::{AnyOperation, Task, Tasks};
+use crate::node::{Task, Tasks};
 
 const MODES: [ReadMode; 3] = [ReadMode::Quorum, ReadMode::Lease, ReadMode::Stale];
 const GET: &str = "return redis.call('GET', ARGV[1])";
@@ -29,14 +29,14 @@ fn with_token() -> World {
 }
 
 fn read(world: &mut World, id: u64, mode: ReadMode, args: &[&str]) -> Inbox {
-    submit(world, id, AnyOperation::parse(args, mode).unwrap())
+    submit(world, id, Task::parse(args, mode).unwrap())
 }
 
 fn pipeline(world: &mut World, id: u64, commands: &[&[&str]]) -> Inbox {
     let (answers, inbox) = mpsc::unbounded_channel();
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
     let operations = commands.iter().map(|args| command(args));
-    replica.submit_any((0..).zip(operations).collect(), answers, effects);
+    replica.submit_tasks(Tasks::untimed((0..).zip(operations).collect(), answers), effects);
     inbox
 }
 
@@ -177,7 +177,7 @@ fn keys_expire_while_the_write_of_a_follower_is_delayed() {
     for has_lease in [false, true] {
         let mut world = with_token();
         if has_lease {
-            world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1200 }));
+            world.reply(1, Task::command(Command::GrantLease { ttl_ms: 1200 }));
         }
         world.holds_calls = true;
         let _upload = submit(&mut world, 2, command(&["SET", "large", "v"]));

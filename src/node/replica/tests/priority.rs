@@ -64,7 +64,7 @@ fn the_highest_priority_leads_after_one_election_under_load() {
     let mut world = with_priorities(&[0, 1, 5, 5, 2]);
     let before = term(&mut world);
     for _ in 0..30 {
-        assert_eq!(world.reply(2, Operation::Write(set("k", "v"))), Reply::Ok);
+        assert_eq!(world.reply(2, Task::command(set("k", "v"))), Reply::Ok);
         pass_seconds(&mut world, 1);
     }
     assert!([3, 4].contains(&world.wait_for_leader()));
@@ -88,7 +88,7 @@ fn a_voter_that_responds_but_lags_does_not_take_over() {
     let mut world = with_priorities(&[0, 0, 5]);
     world.loses = |envelope| envelope.to.0 == 3 && matches!(envelope.message, Message::AppendEntries(_));
     let before = term(&mut world);
-    assert_eq!(world.reply(1, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(1, Task::command(set("k", "v"))), Reply::Ok);
     for _ in 0..300 {
         world.pass(50);
         assert!(!world.machine(1).raft().is_transferring());
@@ -165,7 +165,7 @@ fn a_stopping_leader_chooses_the_next_priority_and_leads_again_after_its_restart
         let mut world = with_priorities(&priorities);
         assert_takes_over_after(&mut world, 3, 10);
         begin_to_stop(&mut world, 3);
-        assert_eq!(world.reply(3, Operation::Transfer(None)), Reply::Ok);
+        assert_eq!(world.reply(3, Task::Transfer(None)), Reply::Ok);
         pass_seconds(&mut world, 5);
         assert_eq!(world.wait_for_leader(), next);
         crash_and_return(&mut world, 3);

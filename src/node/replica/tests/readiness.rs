@@ -64,9 +64,9 @@ fn a_node_is_neither_ready_nor_preferred_until_it_has_replayed_its_log() {
 fn a_node_that_replays_its_log_is_no_successor_and_yields_if_it_is_elected() {
     let mut world = with_replaying_node();
     world.pass(200);
-    let reply = world.reply(1, Operation::Transfer(Some(NodeId(3))));
+    let reply = world.reply(1, Task::Transfer(Some(NodeId(3))));
     assert_eq!(code(Some(reply)), Some(Code::Err));
-    assert_eq!(world.reply(1, Operation::Transfer(None)), Reply::Ok);
+    assert_eq!(world.reply(1, Task::Transfer(None)), Reply::Ok);
     assert!(world.machine(2).is_leader());
 
     world.machine(2).cx.raft.transfer(Some(NodeId(3))).unwrap();
@@ -112,7 +112,7 @@ fn leadership_settles_if_every_leader_falls_behind() {
 fn a_follower_that_receives_only_heartbeats_is_not_ready() {
     let mut world = cluster(|_| {});
     world.loses = |sent| sent.to == NodeId(3) && matches!(sent.message, Message::AppendEntries(_));
-    assert_eq!(world.reply(1, Operation::Write(set("k", "v"))), Reply::Ok);
+    assert_eq!(world.reply(1, Task::command(set("k", "v"))), Reply::Ok);
     world.pass(2600);
     assert!(world.has_problem(3, "not ready: this node has waited 2 s to receive"));
     assert!(is_ready(&mut world, 1) && world.has_problem(1, "node 3 is behind"));
@@ -140,7 +140,7 @@ fn a_node_that_has_stored_the_entries_it_missed_is_no_successor_until_it_has_app
         finish_after(&mut world, 100, &[3]);
     }
     assert!(world.machine(3).applied() < applied);
-    let reply = world.reply(1, Operation::Transfer(Some(NodeId(3))));
+    let reply = world.reply(1, Task::Transfer(Some(NodeId(3))));
     assert_eq!(code(Some(reply)), Some(Code::Err));
 }
 
@@ -172,7 +172,7 @@ fn a_follower_whose_write_is_delayed_is_not_ready() {
 #[ignore = "slow"]
 fn a_lease_outlasts_a_followers_delayed_write_and_ends_after_it() {
     let mut world = cluster(|options| options.request_timeout_ms = 8000);
-    world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 3000 }));
+    world.reply(1, Task::command(Command::GrantLease { ttl_ms: 3000 }));
     world.holds_calls = true;
     let _write = world.write(2, set("k", "v"));
     for (ms, leases) in [(9000, 1), (3000, 0)] {
@@ -196,7 +196,7 @@ fn any_member_may_fail_as_soon_as_a_rejoining_node_is_ready() {
         assert!(became_ready);
         world.cut = vec![failed];
         world.pass(3000);
-        assert_eq!(world.reply(3, Operation::Write(set("k", "v"))), Reply::Ok);
+        assert_eq!(world.reply(3, Task::command(set("k", "v"))), Reply::Ok);
     }
 }
 
@@ -204,7 +204,7 @@ fn any_member_may_fail_as_soon_as_a_rejoining_node_is_ready() {
 fn a_leader_that_commits_nothing_reports_it_and_extends_leases() {
     let mut world = cluster(|_| {});
     let term = world.machine(1).status().term;
-    world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 5000 }));
+    world.reply(1, Task::command(Command::GrantLease { ttl_ms: 5000 }));
     world.loses = |sent| matches!(sent.message, Message::AppendEntries(_));
     let _write = world.write(1, set("k", "v"));
     world.pass(4000);
@@ -229,9 +229,9 @@ fn a_lost_job_returns_and_a_lease_ends_under_any_load() {
     // Slow entries with pauses, without pauses, and with a backlog that never empties.
     for (pause_ms, queued, rounds) in [(1000, 0, 5), (0, 0, 16), (0, 2, 30)] {
         let mut world = with_sorted_set();
-        let setting = crate::node::AnyOperation::set_redeliver_keys("z".into());
+        let setting = Task::set_redeliver_keys("z".into());
         assert_eq!(call(&mut world, 1, setting), Reply::Ok);
-        world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 }));
+        world.reply(1, Task::command(Command::GrantLease { ttl_ms: 1000 }));
         call(&mut world, 1, command(&["ZPOPMAX", "z"]));
         let pending = |world: &mut World| {
             let store = &world.machine(1).cx.store;

@@ -7,8 +7,8 @@ use super::*;
 use crate::kv::DbIndex;
 use crate::node::{Task, Tasks};
 
-fn lease_get(key: &'static str) -> Operation {
-    Operation::Query(Query::Get(key.into()), ReadMode::Lease)
+fn lease_get(key: &'static str) -> Task {
+    Task::query(Query::Get(key.into()), ReadMode::Lease)
 }
 
 impl World {
@@ -18,7 +18,7 @@ impl World {
         (1..=3).for_each(|id| world.restart(id));
         let leader = world.wait_for_leader();
         world.pass(200);
-        assert_eq!(world.reply(leader, Operation::Write(set("k", "v"))), Reply::Ok);
+        assert_eq!(world.reply(leader, Task::command(set("k", "v"))), Reply::Ok);
         (world, leader)
     }
 
@@ -125,7 +125,7 @@ fn a_node_that_is_behind_shows_its_applied_settings_unless_it_has_just_started()
     for is_restarted in [false, true] {
         let mut world = cluster(|_| {});
         if is_restarted {
-            drop(world.ask(3, Operation::Snapshot));
+            drop(world.ask(3, Task::Snapshot));
             world.pass(200);
             world.loses = |envelope| envelope.to.0 == 3;
             world.restart(3);
@@ -133,7 +133,7 @@ fn a_node_that_is_behind_shows_its_applied_settings_unless_it_has_just_started()
             world.loses =
                 |envelope| envelope.to.0 == 3 && matches!(envelope.message, Message::AppendEntries(_));
         }
-        assert_eq!(world.reply(1, Operation::Write(set("k", "v"))), Reply::Ok);
+        assert_eq!(world.reply(1, Task::command(set("k", "v"))), Reply::Ok);
         assert!(world.machine(3).cx.store.applied() > 0);
         let mut settings = read_settings(&mut world, 3);
         world.pass(450);
@@ -151,7 +151,7 @@ fn a_follower_whose_disk_has_stalled_shows_its_applied_settings_at_once() {
     let mut world = cluster(|_| {});
     world.paused_disks = vec![3];
     for _ in 0..30 {
-        assert_eq!(world.reply(1, Operation::Write(set("k", "v"))), Reply::Ok);
+        assert_eq!(world.reply(1, Task::command(set("k", "v"))), Reply::Ok);
         world.pass(100);
     }
     let mut settings = read_settings(&mut world, 3);

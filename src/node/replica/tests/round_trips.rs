@@ -74,7 +74,7 @@ impl Distant {
     }
 
     /// Runs a pipeline, and returns its round trips and replies.
-    fn run(&mut self, via: u64, operations: Vec<Operation>) -> (f64, Vec<Reply>) {
+    fn run(&mut self, via: u64, operations: Vec<Task>) -> (f64, Vec<Reply>) {
         let count = operations.len();
         let inbox = self.world.pipeline(via, operations);
         self.wait(inbox, count)
@@ -232,7 +232,7 @@ struct Cost {
 }
 
 /// Runs a request, with an iteration for each input of the leader.
-fn cost(world: &mut World, leader: u64, operation: Operation) -> (Cost, Option<Reply>) {
+fn cost(world: &mut World, leader: u64, operation: Task) -> (Cost, Option<Reply>) {
     let (mut inbox, mut cost) = (world.ask(leader, operation), Cost::default());
     let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
     assert!(!machine.work(effects).unwrap());

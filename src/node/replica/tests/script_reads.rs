@@ -3,17 +3,16 @@
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::streams::{Inbox, replies};
 use super::*;
-use crate::node::AnyOperation;
 
 const GET: &str = "return redis.call('GET', 'n')";
 const SLOW_GET: &str = "for _ = 1, 1e6 do end return redis.call('GET', 'n')";
 const POLL: &str = "return redis.call('RPOPLPUSH', 'jobs', 'active')";
 
-fn eval_ro(source: &str) -> AnyOperation {
+fn eval_ro(source: &str) -> Task {
     command(&["EVAL_RO", source, "0"])
 }
 
-fn incr() -> AnyOperation {
+fn incr() -> Task {
     command(&["INCR", "n"])
 }
 
@@ -28,10 +27,10 @@ fn prepared() -> World {
     world
 }
 
-pub(super) fn pipeline(world: &mut World, id: u64, operations: Vec<AnyOperation>) -> Inbox {
+pub(super) fn pipeline(world: &mut World, id: u64, operations: Vec<Task>) -> Inbox {
     let (answers, inbox) = mpsc::unbounded_channel();
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
-    replica.submit_any((0..).zip(operations).collect(), answers, effects);
+    replica.submit_tasks(Tasks::untimed((0..).zip(operations).collect(), answers), effects);
     inbox
 }
 
@@ -44,7 +43,7 @@ fn a_script_that_changes_nothing_takes_no_entry() {
     let mut world = prepared();
     let before = last_index(&mut world);
     for id in [1, 2] {
-        let both = AnyOperation::transaction(&[&["EVAL", GET, "0"], &["EVAL", POLL, "0"]]).unwrap();
+        let both = Task::transaction(&[&["EVAL", GET, "0"], &["EVAL", POLL, "0"]]).unwrap();
         let unknown = command(&["EVALSHA", &"0".repeat(40), "0"]);
         let mut inbox = pipeline(&mut world, id, vec![eval(GET), eval(POLL), both, unknown]);
         world.pass(10);

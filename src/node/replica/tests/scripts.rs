@@ -1,30 +1,30 @@
 //! Scripts: the state they see, the entries logged for them, and the scheduling of slow ones.
 
 use super::*;
+use crate::node::Task;
 use crate::node::context::OpenLog;
-use crate::node::{AnyOperation, Task};
 
 type Inbox = mpsc::UnboundedReceiver<Answer>;
 
 const INCREMENT: &str = "local n = (redis.call('GET', 'n') or 0) + 1 redis.call('SET', 'n', n) return n";
 const SLOW: &str = "local n = redis.call('INCR', 'n') for _ = 1, 1e6 do end return n";
 
-pub(super) fn command(args: &[&str]) -> AnyOperation {
-    AnyOperation::parse(args, ReadMode::Quorum).unwrap()
+pub(super) fn command(args: &[&str]) -> Task {
+    Task::parse(args, ReadMode::Quorum).unwrap()
 }
 
-pub(super) fn eval(source: &str) -> AnyOperation {
+pub(super) fn eval(source: &str) -> Task {
     command(&["EVAL", source, "0"])
 }
 
-pub(super) fn submit(world: &mut World, id: u64, operation: AnyOperation) -> Inbox {
+pub(super) fn submit(world: &mut World, id: u64, operation: Task) -> Inbox {
     let (answers, inbox) = mpsc::unbounded_channel();
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
-    replica.submit_any(vec![(7, operation)], answers, effects);
+    replica.submit_tasks(Tasks::untimed(vec![(7, operation)], answers), effects);
     inbox
 }
 
-pub(super) fn call(world: &mut World, id: u64, operation: AnyOperation) -> Reply {
+pub(super) fn call(world: &mut World, id: u64, operation: Task) -> Reply {
     let mut inbox = submit(world, id, operation);
     world.pass(50);
     answer(&mut inbox).unwrap()
@@ -221,7 +221,7 @@ fn a_short_script_runs_although_little_of_its_timeout_is_left() {
     let mut inbox = submit(&mut world, 1, eval(SLOW));
     let (replica, effects) = world.nodes.get_mut(&1).unwrap();
     let mut late = replica.sequencer.pop(&mut replica.scripts).unwrap();
-    let Task::Write(write) = eval(INCREMENT).0 else {
+    let Task::Write(write) = eval(INCREMENT) else {
         panic!("not a write")
     };
     (late.write, late.deadline) = (write, replica.cx.now.ticks.after(500));
@@ -248,7 +248,7 @@ fn scan_covers_count_keys_per_step_across_deletions_and_leader_changes() {
     let mut world = cluster(|_| {});
     let key = |n: usize| format!("app:user:{n:03}");
     let pairs = (0..1000).map(|n| (key(n).into(), "v".into())).collect();
-    world.reply(1, Operation::Write(Command::MultiSet { pairs }));
+    world.reply(1, Task::command(Command::MultiSet { pairs }));
     let mut cursor = String::from("0");
     for step in 0..10 {
         let keys;
@@ -273,7 +273,7 @@ fn a_scan_restarts_if_a_new_leader_cannot_find_its_cursor() {
     let pairs = (0..300)
         .map(|n| (format!("app:user:{n:03}").into(), "v".into()))
         .collect();
-    world.reply(1, Operation::Write(Command::MultiSet { pairs }));
+    world.reply(1, Task::command(Command::MultiSet { pairs }));
     let (cursor, _) = scan_step(&mut world, 1, "0");
     call(&mut world, 1, command(&["DEL", "app:user:100"]));
     world.transfer_to(2);

@@ -3,7 +3,7 @@
 use super::execution::SLOW;
 use super::scripts::{call, command, eval, submit};
 use super::*;
-use crate::node::{Account, AnyOperation, Reservation};
+use crate::node::{Account, Reservation};
 
 type Inbox = mpsc::UnboundedReceiver<Answer>;
 
@@ -55,7 +55,7 @@ impl Scene {
         world.pass(200);
         world.transfer_to(1);
         world.machine(1).hold_memory(0, LIMIT);
-        call(&mut world, 1, AnyOperation::set_cache_database(1));
+        call(&mut world, 1, Task::set_cache_database(1));
         let mut scene = Scene {
             unread_replies: world.machine(1).cx.memory.ledger().open(Account::Replies),
             world,

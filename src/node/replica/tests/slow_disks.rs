@@ -3,7 +3,6 @@
 use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
 use crate::kv::Write;
-use crate::node::AnyOperation;
 use crate::node::api::{Answers, Task, Tasks, TrackedReads, Withdrawal};
 
 /// Node 1 leads, and requests wait for disks as they do by default.
@@ -165,7 +164,10 @@ fn give_up(world: &mut World, id: u64, lines: &[&[&str]], wait_ms: u64) {
     let (answers, _inbox) = mpsc::unbounded_channel();
     for line in lines {
         let (replica, effects) = world.nodes.get_mut(&id).unwrap();
-        replica.submit_pipelined(vec![(7, command(line))], answers.clone(), effects);
+        replica.submit_tasks(
+            Tasks::pipelined(vec![(7, command(line))], answers.clone()),
+            effects,
+        );
     }
     world.pass(wait_ms);
     withdraw(world, id, answers);
@@ -643,7 +645,7 @@ fn a_return_that_times_out_takes_effect_once() {
 fn an_element_that_is_recorded_elsewhere_is_not_doubled() {
     let mut world = with_queues();
     let before = queues(&mut world);
-    call(&mut world, 1, AnyOperation::set_redeliver_keys("q".into()));
+    call(&mut world, 1, Task::set_redeliver_keys("q".into()));
     abandon(&mut world, 2, "LPOP q");
     world.pass(10_000);
     assert_eq!(queues(&mut world), before);

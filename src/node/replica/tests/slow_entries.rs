@@ -75,7 +75,7 @@ fn an_entry_that_is_slow_everywhere_causes_no_election_and_keeps_its_order() {
 #[test]
 fn a_pop_that_waited_behind_a_slow_entry_gets_time_for_its_confirmation() {
     let mut world = with_sorted_set();
-    let setting = crate::node::AnyOperation::set_redeliver_keys("z".into());
+    let setting = Task::set_redeliver_keys("z".into());
     assert_eq!(call(&mut world, 1, setting), Reply::Ok);
     let _inboxes = [&TRIM[..], &["ZPOPMAX", "z"]].map(|args| submit(&mut world, 1, command(args)));
     world.pass(6000);
@@ -136,7 +136,7 @@ fn a_snapshot_from_the_leader_replaces_the_entry() {
     assert_eq!(call(&mut world, 1, command(&["INCR", "n"])), Reply::Integer(1));
     world.machine(1).cx.options.snapshot_log_bytes = 1;
     world.pass(11_000);
-    assert_eq!(world.reply(1, Operation::Snapshot), Reply::Ok);
+    assert_eq!(world.reply(1, Task::Snapshot), Reply::Ok);
     world.cut.clear();
     world.pass(2000);
     assert_trimmed_everywhere(&mut world);
@@ -173,11 +173,11 @@ fn a_script_with_a_slow_command_leaves_the_event_loop() {
 #[test]
 fn a_lease_outlasts_the_time_in_which_it_cannot_be_renewed() {
     let mut world = with_sorted_set();
-    let Reply::Integer(lease) = world.reply(1, Operation::Write(Command::GrantLease { ttl_ms: 1000 })) else {
+    let Reply::Integer(lease) = world.reply(1, Task::command(Command::GrantLease { ttl_ms: 1000 })) else {
         panic!("no lease")
     };
     let renew = || {
-        Operation::Write(Command::RenewLease {
+        Task::command(Command::RenewLease {
             id: lease.cast_unsigned(),
         })
     };
@@ -206,7 +206,7 @@ fn the_leader_checks_an_absent_key_once_it_has_applied_what_is_committed() {
         assert_eq!(call(&mut world, 2, command(&["DEL", "a"])), Reply::Integer(1));
         let (watched, steps) = (vec![watch], vec![]);
         let exec = Write::new(Mutation::Transaction { watched, steps }, None);
-        let mut inbox = submit(&mut world, 3, crate::node::AnyOperation(exec.into()));
+        let mut inbox = submit(&mut world, 3, exec.into());
         world.pass(20);
         finish(&mut world, &[1, 3]);
         assert_eq!(answer(&mut inbox), Some(expected));

@@ -27,7 +27,7 @@ impl World {
     fn with_snapshot() -> (World, u64, u64) {
         let (mut world, leader) = World::with_leader(3, small_log);
         let pairs = vec![(Bytes::from("large"), vec![0; LOG_BYTES as usize].into())];
-        world.reply(leader, Operation::Write(Command::MultiSet { pairs }));
+        world.reply(leader, Task::command(Command::MultiSet { pairs }));
         world.pass(100);
         let taken: Vec<u64> = (1..=3).map(|id| world.snapshot_index(id)).collect();
         assert!(
@@ -69,12 +69,12 @@ fn a_snapshot_is_taken_on_request() {
     world.fill(leader, 30);
     for id in [leader, follower] {
         let applied = world.machine(id).status().applied;
-        assert_eq!(world.reply(id, Operation::Snapshot), Reply::Ok);
+        assert_eq!(world.reply(id, Task::Snapshot), Reply::Ok);
         let status = world.machine(id).status();
         assert_eq!(status.snapshot_index, applied);
         let kept = applied.0 - world.nodes[&id].1.dropped_upto.index.0;
         assert!((5..12).contains(&kept), "a quarter of the bound stays: {kept}");
-        let again = world.reply(id, Operation::Snapshot);
+        let again = world.reply(id, Task::Snapshot);
         assert_eq!(again, Reply::Ok, "there is one of what is applied");
     }
     assert_eq!(world.snapshot_index(1 + follower % 3), before, "only where asked");
@@ -252,10 +252,7 @@ fn trap_3_42_a_failed_snapshot_is_reported_and_retried() {
     world.fill(leader, 30);
     let fs = world.nodes[&leader].1.disk.fs.clone();
     fs.set_free_space_bytes(Some(100));
-    assert_eq!(
-        code(Some(world.reply(leader, Operation::Snapshot))),
-        Some(Code::Err)
-    );
+    assert_eq!(code(Some(world.reply(leader, Task::Snapshot))), Some(Code::Err));
     assert_eq!(world.snapshot_index(leader), before);
     let problems = world.machine(leader).status().problems;
     assert!(problems[0].starts_with("cannot write a snapshot"), "{problems:?}");
@@ -276,10 +273,10 @@ fn a_snapshot_request_gets_its_reply_in_time() {
     });
     world.fill(leader, 10);
     world.nodes.get_mut(&leader).unwrap().1.holds_snapshots = true;
-    let mut first = world.ask(leader, Operation::Snapshot);
+    let mut first = world.ask(leader, Task::Snapshot);
     world.pass(3900);
     world.fill(leader, 1);
-    let mut second = world.ask(leader, Operation::Snapshot);
+    let mut second = world.ask(leader, Task::Snapshot);
     assert_eq!(answer(&mut first), None);
     world.pass(200);
     assert_eq!(code(answer(&mut first)), Some(Code::UnknownResult));
@@ -288,7 +285,7 @@ fn a_snapshot_request_gets_its_reply_in_time() {
     assert_eq!(answer(&mut second), Some(Reply::Ok), "one that has its write too");
     world.fill(leader, 1);
     world.nodes.get_mut(&leader).unwrap().1.holds_snapshots = true;
-    let mut third = world.ask(leader, Operation::Snapshot);
+    let mut third = world.ask(leader, Task::Snapshot);
     let (machine, effects) = world.nodes.get_mut(&leader).unwrap();
     machine.stop(effects);
     assert_eq!(code(answer(&mut third)), Some(Code::TryAgain));
@@ -301,7 +298,7 @@ fn trap_3_42_an_older_local_snapshot_does_not_replace_the_leaders() {
     let behind = 1 + leader % 3;
     world.fill(leader, 5);
     world.nodes.get_mut(&behind).unwrap().1.holds_snapshots = true;
-    let mut own = world.ask(behind, Operation::Snapshot);
+    let mut own = world.ask(behind, Task::Snapshot);
     world.settle();
     let held = std::mem::take(&mut world.nodes.get_mut(&behind).unwrap().1.snapshots);
     assert!(matches!(&held[..], [SnapshotEvent::Written { .. }]));
@@ -350,14 +347,14 @@ fn a_diverged_node_takes_no_snapshot() {
     let (mut world, leader) = World::with_leader(3, small_log);
     let other = 1 + leader % 3;
     world.fill(leader, 5);
-    world.reply(leader, Operation::Write(set("k", "v")));
+    world.reply(leader, Task::command(set("k", "v")));
     world.falsify(other);
     world.fill(leader, 1);
     world.pass(2000);
     world.fill(leader, 100);
     assert_eq!(world.snapshot_index(other), 0);
     assert_eq!(
-        code(Some(world.reply(other, Operation::Snapshot))),
+        code(Some(world.reply(other, Task::Snapshot))),
         Some(Code::ClusterDown)
     );
 }
@@ -369,10 +366,10 @@ fn a_node_that_starts_from_its_snapshot_alone_can_be_compared() {
     let other = 1 + leader % 3;
     world.fill(leader, 20);
     world.pass(100);
-    assert_eq!(world.reply(other, Operation::Snapshot), Reply::Ok);
+    assert_eq!(world.reply(other, Task::Snapshot), Reply::Ok);
     world.restart(other);
     world.pass(1000);
-    assert_eq!(world.reply(leader, Operation::Verify), Reply::Ok);
+    assert_eq!(world.reply(leader, Task::Verify), Reply::Ok);
 }
 
 #[test]
@@ -409,7 +406,7 @@ fn a_snapshot_without_spare_memory_pauses_a_follower_and_paces_a_leader() {
         world.fill(leader, 1);
         world.assert_agreement();
         world.nodes.get_mut(&id).unwrap().1.holds_snapshots = true;
-        let _inbox = world.ask(id, Operation::Snapshot);
+        let _inbox = world.ask(id, Task::Snapshot);
         world.machine(id).hold_memory(450_000, 400_000);
         world.settle();
         world.fill(leader, 1);

@@ -1,10 +1,9 @@
 //! Members that are low on disk space or memory: which one leads, and which writes are admitted.
 
 use super::*;
-use crate::node::AnyOperation;
 
 fn put(world: &mut World, id: u64) -> Reply {
-    world.reply(id, Operation::Write(set("k", "v")))
+    world.reply(id, Task::command(set("k", "v")))
 }
 
 /// Node 1 leads, and the `low` nodes have used more than half of their reserves.
@@ -41,12 +40,12 @@ fn a_member_without_space_is_not_chosen_as_successor() {
     world.pass(100);
     for _ in 0..6 {
         let term = world.machine(1).raft().term();
-        assert_eq!(world.reply(1, Operation::Transfer(None)), Reply::Ok);
+        assert_eq!(world.reply(1, Task::Transfer(None)), Reply::Ok);
         assert!(world.wait_for_leader() <= 3);
         assert_eq!(world.machine(1).raft().term(), term.next());
     }
     assert_rejected(
-        &world.reply(1, Operation::Transfer(Some(NodeId(4)))),
+        &world.reply(1, Task::Transfer(Some(NodeId(4)))),
         "node 4 is low on disk space",
     );
 }
@@ -93,7 +92,7 @@ fn without_space_on_a_quorum_only_reads_and_deletes_continue() {
         let delete = Command::Delete {
             keys: vec!["k".into()],
         };
-        assert_eq!(world.reply(n, Operation::Write(delete)), Reply::Integer(1));
+        assert_eq!(world.reply(n, Task::command(delete)), Reply::Integer(1));
         low.iter().for_each(|id| world.free_space(*id, 10_000));
         world.pass(100);
         assert_eq!(put(&mut world, n), Reply::Ok);
@@ -105,12 +104,12 @@ fn a_snapshot_follows_deletes_while_space_is_low() {
     let mut world = with_low(1, &[]);
     let pairs = vec![("large".into(), vec![7; 100_000].into())];
     assert_eq!(
-        world.reply(1, Operation::Write(Command::MultiSet { pairs })),
+        world.reply(1, Task::command(Command::MultiSet { pairs })),
         Reply::Ok
     );
-    assert_eq!(world.reply(1, Operation::Snapshot), Reply::Ok);
+    assert_eq!(world.reply(1, Task::Snapshot), Reply::Ok);
     world.free_space(1, 900);
-    assert_eq!(world.reply(1, Operation::Write(Command::FlushAll)), Reply::Ok);
+    assert_eq!(world.reply(1, Task::command(Command::FlushAll)), Reply::Ok);
     let status = world.machine(1).status();
     assert_eq!(status.snapshot_index, status.last_index);
 }
@@ -120,10 +119,10 @@ fn a_follower_that_stopped_appending_gets_a_small_snapshot_after_a_large_delete(
     let mut world = with_low(3, &[3]);
     let pairs = vec![("large".into(), vec![7; 400_000].into())];
     assert_eq!(
-        world.reply(1, Operation::Write(Command::MultiSet { pairs })),
+        world.reply(1, Task::command(Command::MultiSet { pairs })),
         Reply::Ok
     );
-    assert_eq!(world.reply(1, Operation::Write(Command::FlushAll)), Reply::Ok);
+    assert_eq!(world.reply(1, Task::command(Command::FlushAll)), Reply::Ok);
     world.pass(3000);
     assert_eq!(world.reply(3, get("k")), Reply::Nil);
 }
@@ -135,7 +134,7 @@ fn a_backlog_does_not_take_the_last_quarter_of_the_reserve() {
     let before = world.machine(3).status().last_index;
     let pairs = vec![("large".into(), vec![7; 100_000].into())];
     assert_eq!(
-        world.reply(1, Operation::Write(Command::MultiSet { pairs })),
+        world.reply(1, Task::command(Command::MultiSet { pairs })),
         Reply::Ok
     );
     world.cut = vec![2];
@@ -155,11 +154,11 @@ fn the_second_half_of_the_reserve_is_kept_for_deletes_that_find_keys() {
             },
         ] {
             assert_eq!(
-                code(Some(world.reply(n, Operation::Write(useless)))),
+                code(Some(world.reply(n, Task::command(useless)))),
                 Some(Code::ReadOnly)
             );
         }
-        assert_eq!(world.reply(n, Operation::Write(Command::FlushAll)), Reply::Ok);
+        assert_eq!(world.reply(n, Task::command(Command::FlushAll)), Reply::Ok);
     }
 }
 
@@ -168,10 +167,10 @@ fn submit(world: &mut World, id: u64, line: &str) -> mpsc::UnboundedReceiver<Ans
         Some(source) => vec!["EVAL", source, "0"],
         None => line.split(' ').collect(),
     };
-    let operation = AnyOperation::parse(&args, ReadMode::Quorum).unwrap();
+    let operation = Task::parse(&args, ReadMode::Quorum).unwrap();
     let (answers, inbox) = mpsc::unbounded_channel();
     let (replica, effects) = world.nodes.get_mut(&id).unwrap();
-    replica.submit_any(vec![(7, operation)], answers, effects);
+    replica.submit_tasks(Tasks::untimed(vec![(7, operation)], answers), effects);
     inbox
 }
 
@@ -544,7 +543,7 @@ fn scripts_that_take_jobs_have_bounded_headroom_in_a_full_store() {
 fn a_script_may_outgrow_the_margin_of_a_cache_and_the_eviction_follows() {
     let mut world = with_jobs();
     limit_memory(&mut world, 100_000);
-    super::scripts::submit(&mut world, 1, AnyOperation::set_cache_database(0));
+    super::scripts::submit(&mut world, 1, Task::set_cache_database(0));
     world.pass(50);
     for n in 0..20 {
         assert_eq!(
@@ -561,7 +560,7 @@ fn a_script_may_outgrow_the_margin_of_a_cache_and_the_eviction_follows() {
 #[test]
 fn a_rough_estimate_evicts_nothing() {
     let mut world = with_jobs();
-    super::scripts::submit(&mut world, 1, AnyOperation::set_cache_database(0));
+    super::scripts::submit(&mut world, 1, Task::set_cache_database(0));
     assert_eq!(
         call(&mut world, 1, &format!("ZADD due 2 {}", "m".repeat(340_000))),
         Reply::Integer(1)
@@ -575,7 +574,7 @@ fn a_rough_estimate_evicts_nothing() {
 #[test]
 fn no_write_waits_for_an_empty_cache() {
     let mut world = with_jobs();
-    super::scripts::submit(&mut world, 1, AnyOperation::set_cache_database(1));
+    super::scripts::submit(&mut world, 1, Task::set_cache_database(1));
     assert_eq!(
         call(&mut world, 1, "SETRANGE big 98999 x"),
         Reply::Integer(99_000)
@@ -597,7 +596,7 @@ fn a_transaction_is_limited_by_what_it_stores_and_not_by_its_estimate() {
         let mut steps: Vec<&[&str]> = vec![&["ZRANGESTORE", "top", "due", "0", "0"]; 50];
         let padding = ["SETRANGE", "flag", offset, "x"];
         steps.push(&padding);
-        let mut inbox = super::scripts::submit(&mut world, 1, AnyOperation::transaction(&steps).unwrap());
+        let mut inbox = super::scripts::submit(&mut world, 1, Task::transaction(&steps).unwrap());
         world.pass(200);
         match answer(&mut inbox).unwrap() {
             Reply::List(_) => assert!(fits),

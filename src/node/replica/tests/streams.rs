@@ -5,15 +5,15 @@ use crate::node::{Stamp, Tasks};
 
 pub(super) type Inbox = mpsc::UnboundedReceiver<Answer>;
 
-pub(super) fn incr() -> Operation {
-    Operation::Write(Command::Increment {
+pub(super) fn incr() -> Task {
+    Task::command(Command::Increment {
         key: "n".into(),
         by: 1,
     })
 }
 
 /// Pairs of `INCR n` and `GET n`.
-pub(super) fn pairs(count: usize) -> Vec<Operation> {
+pub(super) fn pairs(count: usize) -> Vec<Task> {
     (0..count).flat_map(|_| [incr(), get("n")]).collect()
 }
 
@@ -35,14 +35,14 @@ pub(super) fn replies(inbox: &mut Inbox) -> Vec<Reply> {
     answers.into_iter().map(reply).collect()
 }
 
-fn too_large() -> Operation {
-    Operation::Write(set("k", "more than the memory limit"))
+fn too_large() -> Task {
+    Task::command(set("k", "more than the memory limit"))
 }
 
 impl World {
-    pub(super) fn pipeline(&mut self, id: u64, operations: Vec<Operation>) -> Inbox {
+    pub(super) fn pipeline(&mut self, id: u64, operations: Vec<Task>) -> Inbox {
         let (answers, inbox) = mpsc::unbounded_channel();
-        let requests = (0..).zip(operations.into_iter().map(Into::into)).collect();
+        let requests = (0..).zip(operations).collect();
         let (machine, effects) = self.nodes.get_mut(&id).unwrap();
         let mut tasks = Tasks::new(requests, answers, Stamp::default());
         (tasks.in_flight.reads, tasks.in_flight.writes) = (true, true);
@@ -158,7 +158,7 @@ fn the_writes_of_a_node_that_has_just_restarted_survive_a_leader_change() {
 fn a_lost_write_is_sent_to_the_new_leader_without_waiting_for_a_heartbeat() {
     let (mut world, leader) = World::with_leader(3, |_| {});
     let inboxes = [1 + leader % 3, 1 + (leader + 1) % 3].map(|follower| {
-        let inbox = world.pipeline(follower, vec![Operation::Write(set("k", "v"))]);
+        let inbox = world.pipeline(follower, vec![Task::command(set("k", "v"))]);
         assert_eq!(world.take_calls(follower).len(), 1);
         inbox
     });
@@ -266,7 +266,7 @@ fn a_snapshot_neither_repeats_a_write_nor_shows_it_to_an_earlier_read() {
     for _ in 0..20 {
         world.reply(
             leader,
-            Operation::Write(Command::Append {
+            Task::command(Command::Append {
                 key: "k".into(),
                 value: vec![0; 1000].into(),
             }),

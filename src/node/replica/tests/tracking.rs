@@ -1,6 +1,5 @@
 //! Client-side caching on a follower, whose state lags behind the leader's.
 
-use super::scripts::{eval, run_worker, submit};
 use super::streams::{Inbox, replies};
 use super::*;
 use crate::node::{Registration, Stamp, Tasks, TrackedReads};
@@ -10,7 +9,7 @@ impl World {
     fn with_tracking(change: impl Fn(&mut Options) + 'static) -> (World, u64, u64, Registration) {
         let (mut world, leader) = World::with_leader(3, change);
         let follower = 1 + leader % 3;
-        world.reply(follower, Operation::Write(set("k", "0")));
+        world.reply(follower, Task::command(set("k", "0")));
         let tracker = world.machine(follower).reads.feeds().tracker();
         tracker.set_max_bytes(1 << 20);
         let client = tracker.register();
@@ -18,9 +17,9 @@ impl World {
     }
 
     /// Submits a pipeline whose reads are of the key `k`.
-    fn track(&mut self, id: u64, client: &Registration, operations: Vec<Operation>) -> Inbox {
+    fn track(&mut self, id: u64, client: &Registration, operations: Vec<Task>) -> Inbox {
         let (answers, inbox) = mpsc::unbounded_channel();
-        let requests = (0..).zip(operations.into_iter().map(Into::into)).collect();
+        let requests = (0..).zip(operations).collect();
         let mut tasks = Tasks::new(requests, answers, Stamp::default());
         let reads = tasks.requests.iter().filter(|(_, task)| !task.is_write());
         let keys = reads.map(|(ticket, _)| (*ticket, vec!["k".into()])).collect();
@@ -38,12 +37,12 @@ impl World {
 fn a_read_is_invalidated_only_by_the_writes_that_it_did_not_see() {
     let (mut world, leader, follower, client) = World::with_tracking(|_| {});
     world.cut = vec![follower];
-    world.reply(leader, Operation::Write(set("k", "1")));
+    world.reply(leader, Task::command(set("k", "1")));
     world.cut.clear();
     let mut inbox = world.track(follower, &client, vec![get("k")]);
     world.pass(500);
     assert_eq!((replies(&mut inbox), client.due(1)), (vec![value("1")], vec![]));
-    world.reply(leader, Operation::Write(set("k", "2")));
+    world.reply(leader, Task::command(set("k", "2")));
     world.pass(500);
     assert_eq!(client.due(1), ["k"]);
 }
@@ -53,7 +52,7 @@ fn an_own_write_invalidates_with_its_reply_unless_noloop_is_set() {
     for noloop in [false, true] {
         let (mut world, _, follower, client) = World::with_tracking(|_| {});
         client.ignore_own_writes(noloop);
-        let pipeline = vec![get("k"), Operation::Write(set("k", "1")), get("k")];
+        let pipeline = vec![get("k"), Task::command(set("k", "1")), get("k")];
         let (mut inbox, mut all) = (world.track(follower, &client, pipeline), Vec::new());
         let has_reply = (0..100).any(|_| {
             world.round();
@@ -80,10 +79,7 @@ fn an_installed_snapshot_invalidates_everything() {
     world.pass(100);
     world.cut = vec![follower];
     for _ in 0..150 {
-        world.reply(
-            leader,
-            Operation::Write(set("other", "a value that fills the log")),
-        );
+        world.reply(leader, Task::command(set("other", "a value that fills the log")));
         world.pass(100);
     }
     world.cut.clear();

@@ -9,7 +9,6 @@ use super::scripts::{call, cluster, command, eval, run_worker, submit};
 use super::*;
 use crate::kv::reply_text as text;
 use crate::kv::{DbIndex, Error, Mutation, SetUser, Write};
-use crate::node::AnyOperation;
 use crate::node::api::{Permit, Task, Tasks};
 use crate::node::context::Local;
 use crate::node::requests::BlockedCommand;
@@ -22,7 +21,7 @@ impl Client {
     }
 }
 
-fn parse(line: &str) -> AnyOperation {
+fn parse(line: &str) -> Task {
     command(&line.split(' ').collect::<Vec<_>>())
 }
 
@@ -514,7 +513,7 @@ fn a_leader_that_paces_writes_takes_acceptances_and_timeouts_at_once() {
         let mut served = world.block(node, "BLPOP q 0");
         let mut idle = world.block(node, "BLPOP absent 0.1");
         world.nodes.get_mut(&1).unwrap().1.holds_snapshots = true;
-        let _snapshot = world.ask(1, Operation::Snapshot);
+        let _snapshot = world.ask(1, Task::Snapshot);
         world.machine(1).hold_memory(450_000, 400_000);
         world.pass(20);
         world.burst(1, &format!("LMOVE source q LEFT LEFT; {overwrite}"));

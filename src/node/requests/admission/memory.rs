@@ -653,10 +653,7 @@ pub fn with_limits(
         .filter(|cost| cost.is_estimate() && cx.has_strict_limit())
         .and_then(|cost| {
             let evictable_bytes = if cost.copies() { cx.store.cache_bytes() } else { 0 };
-            write.with_memory_limit(
-                eviction.limit(cx).bytes.saturating_add(evictable_bytes),
-                cost,
-            )
+            write.with_memory_limit(eviction.limit(cx).bytes.saturating_add(evictable_bytes), cost)
         });
     if (builds_result || !write.mutation().is_base())
         && let Some(bytes) = cx.allocation_bytes()

@@ -8,8 +8,9 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use raftline::base::rng::Rng;
 use raftline::kv::{Code, Cursor, Event, History, Reply, Store};
-use raftline::node::{Answer, Feed, Operation, Outcome, ReadMode, Request, Stamp, Submission};
+use raftline::node::{Answer, Feed, Outcome};
 use raftline::raft::{Index, Payload};
+use raftline::unstable;
 use tokio::sync::mpsc;
 
 use super::returns::Returns;
@@ -162,17 +163,13 @@ impl Reader {
         // The events of an incomplete revision will be delivered again.
         self.seen.retain(|event| event.revision() <= self.complete);
         let (answers, inbox) = mpsc::unbounded_channel();
-        let operation = Operation::Feed {
-            prefix: Bytes::from(self.prefix),
-            from: Some(self.complete),
-            mode: ReadMode::Stale,
-        };
-        let submission = Submission {
-            requests: vec![Request { ticket: 0, operation }],
+        let is_sent = unstable::request_feed(
+            &process.frontend.node,
+            Bytes::from(self.prefix),
+            self.complete,
             answers,
-            at: Stamp::default(),
-        };
-        self.source = process.frontend.node.submit(submission).ok().map(|()| Source {
+        );
+        self.source = is_sent.then_some(Source {
             node: node.id,
             boot: node.boot,
             inbox,
