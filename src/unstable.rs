@@ -17,8 +17,8 @@ pub use crate::net::send_queue::SendQueue;
 use crate::node::engine::Start;
 pub use crate::node::engine::{Done, Engine, EngineHost, Exit, Inputs, JoinInput};
 use crate::node::{
-    Answers, Joining, Limit, MachineOptions, Node, Now, Queue, ReadMode, RedisMode, Replica, Settings, Stamp,
-    Summary, Task, Tasks,
+    Answers, Joining, Limit, MachineOptions, Node, Now, Queue, ReadMode, RedisMode, Replica, Stamp, Summary,
+    Task, Tasks,
 };
 pub use crate::proxy::{Close, Discovery, Leader, LinkError, Outage, Relay, Step};
 use crate::raft::{NodeId, Raft, Ticks};
@@ -27,7 +27,7 @@ use crate::transport::{CallId, Event, Notice};
 
 /// Starts the engine behind a queue, with an empty feed history.
 pub fn engine(
-    (options, settings): (MachineOptions, Settings),
+    options: MachineOptions,
     (raft, store): (Raft, Store),
     joining: Option<Joining>,
     queue: &Queue,
@@ -35,7 +35,6 @@ pub fn engine(
 ) -> Engine {
     let start = Start {
         options,
-        settings,
         raft,
         history: History::new(store.applied()),
         snapshot: Summary::of(&store),
@@ -155,8 +154,8 @@ pub fn service(node: Node, options: client::Options, seed: u64) -> Arc<Service> 
 }
 
 /// Sets `redis.mode = "sentinel"`.
-pub fn use_sentinel_mode(settings: &mut Settings, service: &Service) {
-    settings.redis_mode = RedisMode::Sentinel;
+pub fn use_sentinel_mode(options: &mut MachineOptions, service: &Service) {
+    options.redis_mode = RedisMode::Sentinel;
     service.set_redis_mode(RedisMode::Sentinel);
 }
 

@@ -51,9 +51,7 @@ pub(crate) use api::{
 pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
 pub(crate) use cluster::{ClusterClients, Replication, ShardMap, is_announcement, uncovered};
-pub use context::{
-    APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, Settings, SnapshotEvent,
-};
+pub use context::{APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, SnapshotEvent};
 pub(crate) use diagnostics::{
     ClusterHealth, ClusterMember, ClusterView, LinkState, MemberView, VIEW_MAX_BYTES,
 };

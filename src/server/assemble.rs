@@ -118,11 +118,10 @@ pub(super) fn assemble(parts: Parts) -> Running {
 fn node_runner(
     config: &Config,
     service: &Arc<Service>,
-    options: node::Options,
+    mut options: node::Options,
     peer: TcpListener,
     started: impl FnOnce(Arc<Transport>) + Send + 'static,
 ) -> startup::NodeRunner {
-    let mut settings = node_settings(config);
     let watch = memory::watch_start(
         Arc::clone(service),
         config.node.data_dir.clone(),
@@ -132,8 +131,8 @@ fn node_runner(
         if state.is_none() {
             tokio::spawn(stop.clone().run_until_cancelled_owned(watch));
         }
-        settings.snapshot_state = state;
-        node::run(options, settings, peer, queue, stop, started).boxed()
+        options.machine.snapshot_state = state;
+        node::run(options, peer, queue, stop, started).boxed()
     })
 }
 
@@ -258,20 +257,7 @@ fn service(
 
 fn node_options(config: &Config, mut watchdog: Watchdog, tls: Option<Tls>) -> node::Options {
     node::Options {
-        machine: MachineOptions {
-            cluster_name: config.cluster.name.clone(),
-            cluster_id: None,
-            incarnation: 0,
-            addresses: own_addresses(config),
-            request_timeout_ms: to_ms(config.limits.request_timeout()),
-            snapshot_timeout_ms: SNAPSHOT_TIMEOUT_MS.max(to_ms(config.limits.request_timeout())),
-            max_pending: config.limits.max_pending,
-            max_memory_bytes: config.limits.max_memory.unwrap_or(0),
-            min_free_space_bytes: config.storage.min_free_space.max(RESERVE_MIN_BYTES),
-            fsync: config.storage.fsync,
-            snapshot_log_bytes: config.storage.snapshot_log_bytes(),
-            apply_written_bytes: node::APPLY_WRITTEN_BYTES,
-        },
+        machine: machine_options(config),
         raft: raft_options(config),
         storage: storage::Options {
             dir: config.node.data_dir.clone(),
@@ -292,9 +278,21 @@ fn node_options(config: &Config, mut watchdog: Watchdog, tls: Option<Tls>) -> no
     }
 }
 
-fn node_settings(config: &Config) -> node::Settings {
+fn machine_options(config: &Config) -> MachineOptions {
     let execution_time = config.limits.max_execution_time();
-    node::Settings {
+    MachineOptions {
+        cluster_name: config.cluster.name.clone(),
+        cluster_id: None,
+        incarnation: 0,
+        addresses: own_addresses(config),
+        request_timeout_ms: to_ms(config.limits.request_timeout()),
+        snapshot_timeout_ms: SNAPSHOT_TIMEOUT_MS.max(to_ms(config.limits.request_timeout())),
+        max_pending: config.limits.max_pending,
+        max_memory_bytes: config.limits.max_memory.unwrap_or(0),
+        min_free_space_bytes: config.storage.min_free_space.max(RESERVE_MIN_BYTES),
+        fsync: config.storage.fsync,
+        snapshot_log_bytes: config.storage.snapshot_log_bytes(),
+        apply_written_bytes: node::APPLY_WRITTEN_BYTES,
         max_feature_level: config.cluster.max_feature_level,
         delivery: config.cluster.delivery.clone(),
         faults_from_stdin: config.launch.faults_from_stdin,

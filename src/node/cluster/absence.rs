@@ -268,7 +268,7 @@ fn has_contact(cx: &Context) -> bool {
 
 #[inline]
 fn may_be_absent(cx: &Context) -> bool {
-    !cx.settings.runs_abandoned_writes && cx.raft.membership().has_quorum_without(cx.raft.id())
+    !cx.options.runs_abandoned_writes && cx.raft.membership().has_quorum_without(cx.raft.id())
 }
 
 fn remember(times: &mut VecDeque<Range<Ticks>>, time: Range<Ticks>) {

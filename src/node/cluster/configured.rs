@@ -11,10 +11,10 @@ pub fn configure_settings(cx: &mut Context) {
     if !cx.raft.is_leader() || is_pending || is_frozen(cx) {
         return;
     }
-    let cache = (cx.settings.cache_databases)
+    let cache = (cx.options.cache_databases)
         .filter(|wanted| !cx.store.has_configured_cache(wanted))
         .map(|databases| ConfigureCacheDatabases { databases }.into());
-    let delivery = (cx.settings.delivery.as_ref())
+    let delivery = (cx.options.delivery.as_ref())
         .filter(|wanted| !wanted.is_applied(&cx.store))
         .map(|wanted| wanted.entry());
     for entry in cache.into_iter().chain(delivery) {
@@ -34,7 +34,7 @@ pub fn delivery_problem(cx: &Context, is_behind: bool) -> Option<String> {
     if !has_leaders_settings(cx, is_behind) {
         return None;
     }
-    match &cx.settings.delivery {
+    match &cx.options.delivery {
         None => cx.store.has_configured_at_least_once().then(|| {
             "this node has no cluster.delivery or --delivery, but at-least-once is in force from an earlier \
              configuration or another node's: add the key, or choose a value with CONFIG SET delivery"
@@ -53,7 +53,7 @@ pub fn delivery_problem(cx: &Context, is_behind: bool) -> Option<String> {
 
 /// Says if this node's `cluster.cache_databases` is not what a configuration has set last.
 pub fn cache_problem(cx: &Context, is_behind: bool) -> Option<String> {
-    let wanted = cx.settings.cache_databases.as_ref()?;
+    let wanted = cx.options.cache_databases.as_ref()?;
     let differs = has_leaders_settings(cx, is_behind) && !cx.store.has_configured_cache(wanted);
     (differs && !cx.raft.is_leader()).then(|| {
         format!(

@@ -69,13 +69,13 @@ impl FailoverAnnouncer {
     ) -> bool {
         let was_draining = self.is_draining();
         // In the other modes, the node forwards writes until it closes its connections.
-        if cx.raft.is_transferring() || !cx.settings.pins_writes() {
+        if cx.raft.is_transferring() || !cx.options.pins_writes() {
             self.drain_end = pending.end;
         }
         let has_writes = pending.start < self.drain_end || is_popping;
         let is_busy = match cx.raft.leader() {
             _ if cx.raft.is_transferring() => {
-                cx.settings.pins_writes() || is_stopping && !cx.settings.delays_stop
+                cx.options.pins_writes() || is_stopping && !cx.options.delays_stop
             }
             None => true,
             Some(leader) => has_writes && self.predecessor_of(leader).is_some(),
@@ -137,7 +137,7 @@ impl FailoverAnnouncer {
             .master
             .as_ref()
             .filter(is_current)
-            .filter(|_| !cx.settings.is_standalone())
+            .filter(|_| !cx.options.is_standalone())
         else {
             return;
         };

@@ -36,7 +36,7 @@ fn release_of(cx: &Context, id: NodeId) -> Option<Release> {
 /// The highest level that this node's release and configuration allow.
 pub fn allowed_level(cx: &Context) -> FeatureLevel {
     let pin = cx
-        .settings
+        .options
         .max_feature_level
         .map_or(FeatureLevel::LATEST, FeatureLevel);
     pin.clamp(FeatureLevel::FLOOR, FeatureLevel::LATEST)

@@ -66,7 +66,7 @@ impl Priorities {
         if self.is_stopping() {
             0
         } else {
-            cx.settings.priority
+            cx.options.priority
         }
     }
 
@@ -200,5 +200,5 @@ fn is_preferable(cx: &Context, id: NodeId) -> bool {
 
 /// Whether a member reports a higher priority than this node has, and no reason why it should not lead.
 fn outranks(cx: &Context, report: &Report) -> bool {
-    report.priority > cx.settings.priority && defect(report).is_none() && !report.memory_full
+    report.priority > cx.options.priority && defect(report).is_none() && !report.memory_full
 }

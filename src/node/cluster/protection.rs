@@ -41,7 +41,7 @@ const ROWS: [Row; 7] = [
 ];
 
 pub fn common_settings(cx: &Context) -> CommonSettings {
-    let settings = &cx.settings;
+    let settings = &cx.options;
     CommonSettings {
         lease_reads: settings.lease_reads,
         redis_mode: settings.redis_mode as u32,
@@ -66,7 +66,7 @@ pub fn protection(cx: &Context) -> Protection {
         delivery: cx.store.delivery_mode().name().into(),
         eviction_policy: (policy != Policy::NoEviction).then(|| policy.name().into()),
         cache_databases: caches.into_iter().map(DbIndex::get).collect(),
-        read_mode: read_mode(cx.settings.lease_reads).into(),
+        read_mode: read_mode(cx.options.lease_reads).into(),
         warnings: ROWS.iter().filter_map(|row| difference(row, &members)).collect(),
     }
 }

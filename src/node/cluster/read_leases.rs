@@ -18,7 +18,7 @@ pub fn review_read_leases(cx: &mut Context) {
     let wanted_ms = cx.raft.configured_hold_ms();
     if cx.logged_hold_ms() == wanted_ms {
         if cx.store.read_lease_hold_ms() == wanted_ms {
-            cx.raft.grant_leases(wanted_ms, cx.settings.lease_distance_ms);
+            cx.raft.grant_leases(wanted_ms, cx.options.lease_distance_ms);
         }
     } else if may_change_hold(cx) {
         // The next review retries.

@@ -19,7 +19,7 @@ pub fn assign_slots(cx: &mut Context) {
 /// The error for a write while the state cannot tell whether another shard owns its keys.
 #[inline]
 pub fn unassigned_error(cx: &Context) -> Option<Reply> {
-    let is_unassigned = cx.settings.slots? != SlotRange::ALL && cx.store.shard().is_none();
+    let is_unassigned = cx.options.slots? != SlotRange::ALL && cx.store.shard().is_none();
     let text = "shard.slots is not in this cluster's log: see STATUS on the leader; nothing was written";
     is_unassigned.then(|| Reply::error(Code::ClusterDown, text))
 }
@@ -27,7 +27,7 @@ pub fn unassigned_error(cx: &Context) -> Option<Reply> {
 /// Why this node is not ready as a member of the configured shard.
 pub fn unassigned_problem(cx: &Context) -> Option<String> {
     let slots = cx
-        .settings
+        .options
         .slots
         .filter(|_| cx.store.shard().is_none() && cx.has_applied_in_term())?;
     Some(match cx.awaited_slots() {
@@ -58,7 +58,7 @@ pub(in crate::node) fn slots_problem(cx: &Context, directory: &Directory) -> Opt
             ),
         });
     }
-    let configured = cx.settings.slots.filter(|configured| *configured != slots)?;
+    let configured = cx.options.slots.filter(|configured| *configured != slots)?;
     Some(format!(
         "shard.slots is {configured}, but this shard owns {slots}: correct the setting; only raftline restore --slots \
          changes a range"

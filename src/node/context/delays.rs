@@ -32,7 +32,7 @@ impl Context {
     /// The most that delays add to a request's timeout.
     #[inline]
     pub fn delay_max_ms(&self) -> u64 {
-        self.stall_max_ms().max(self.settings.disk_wait_ms)
+        self.stall_max_ms().max(self.options.disk_wait_ms)
     }
 
     /// Records whether a long request holds up the log. Call it in each iteration, before timers run.
@@ -50,7 +50,7 @@ impl Context {
             self.excuse(self.stall_max_ms());
         }
         if self.waits_for_disk() {
-            self.excuse(self.settings.disk_wait_ms);
+            self.excuse(self.options.disk_wait_ms);
         }
         let (now, timeout_ms) = (self.now.ticks, self.options.request_timeout_ms);
         // Every request that was delayed has had a whole timeout since.
@@ -65,9 +65,9 @@ impl Context {
 
     /// Records whether slow disks hold up this node's requests.
     pub fn set_waits_for_disk(&mut self, is_waiting: bool) {
-        self.delays.waits_for_disk = is_waiting && self.settings.disk_wait_ms > 0;
+        self.delays.waits_for_disk = is_waiting && self.options.disk_wait_ms > 0;
         if self.waits_for_disk() {
-            self.excuse(self.settings.disk_wait_ms);
+            self.excuse(self.options.disk_wait_ms);
         }
     }
 

@@ -13,7 +13,7 @@ impl Context {
     /// How long a script may run, if the node has execution budgets.
     #[inline]
     pub fn execution_time_ms(&self) -> Option<u64> {
-        self.settings.execution_limits.map(|(_, time_ms)| time_ms)
+        self.options.execution_limits.map(|(_, time_ms)| time_ms)
     }
 
     #[inline]
@@ -29,7 +29,7 @@ impl Context {
 
     #[inline]
     fn budget_within(&self, own_bytes: Option<u64>) -> Option<ExecutionBudget> {
-        let (time_ms, (max_bytes, _)) = (self.execution_time_ms()?, self.settings.execution_limits?);
+        let (time_ms, (max_bytes, _)) = (self.execution_time_ms()?, self.options.execution_limits?);
         let own_bytes = own_bytes.unwrap_or(u64::MAX);
         let bytes = own_bytes.min(self.quorum_memory.execution_bytes);
         Some(ExecutionBudget::new(

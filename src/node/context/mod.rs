@@ -33,7 +33,7 @@ use log_time::LogClock;
 use memory::QuorumMemory;
 pub use memory::{BURST_MS, TURNOVER_MS};
 pub use open_log::OpenLog;
-pub use options::{APPLY_WRITTEN_BYTES, Options, Settings};
+pub use options::{APPLY_WRITTEN_BYTES, Options};
 pub use origin::{Local, Origin};
 pub use peer_request::{CENSUS, PROBE, PeerRequest, TopicsUpdate, is_for_any_member, is_unordered_write};
 pub use peers::list;
@@ -57,7 +57,6 @@ pub enum Service {
 #[derive(Debug)]
 pub struct Context {
     pub options: Options,
-    pub settings: Settings,
     pub now: Now,
     pub raft: Raft,
     pub store: Store,
@@ -90,7 +89,6 @@ impl Context {
             clock: LogClock::new(now.ticks, store.time_ms()),
             founding: Founding::new(options.cluster_id, &store),
             options,
-            settings: Settings::default(),
             now,
             raft,
             store,
@@ -264,13 +262,13 @@ impl Context {
     /// The configured slots, while the log has yet to assign them.
     #[inline]
     pub fn awaited_slots(&self) -> Option<SlotRange> {
-        self.settings.slots.filter(|slots| self.store.may_own(*slots))
+        self.options.slots.filter(|slots| self.store.may_own(*slots))
     }
 
     /// Whether this node is empty, and gets its first state from a split or from a member that has it.
     #[inline]
     pub fn awaits_copy(&self) -> bool {
-        self.settings.awaits_split && self.store.applied() == 0 && !self.raft.is_recovering()
+        self.options.awaits_split && self.store.applied() == 0 && !self.raft.is_recovering()
     }
 
     pub fn pauses_writes(&self) -> bool {

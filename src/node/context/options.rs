@@ -6,8 +6,8 @@ use crate::node::api::RedisMode;
 use crate::raft::Addresses;
 use crate::transport::JoinSecret;
 
-/// A replica's identity and limits.
-#[derive(Clone, Debug)]
+/// A replica's identity, limits and settings.
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     /// `cluster.name` of the configuration.
     pub cluster_name: String,
@@ -34,12 +34,6 @@ pub struct Options {
     /// The bytes of values after which applying pauses until the next iteration. An entry that needs more work than
     /// that is applied in the background. See [`APPLY_WRITTEN_BYTES`].
     pub apply_written_bytes: u64,
-}
-
-/// Further settings of a node. Unlike [`Options`], this type can gain fields.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Settings {
     /// `cluster.max_feature_level`: while this node is a member, the leader does not raise the level above it.
     pub max_feature_level: Option<u32>,
     /// `cluster.delivery` and `cluster.delivery_except`.
@@ -84,15 +78,11 @@ pub struct Settings {
     pub(crate) is_volatile: bool,
     /// The feed history is not saved with snapshots, so a restart shortens it.
     pub(crate) skips_feed_history: bool,
-    /// `node.priority`. Public for the simulator only.
-    #[doc(hidden)]
+    /// `node.priority`.
     pub priority: u32,
-    /// The most bytes and milliseconds of a script or transaction. Without them, the fixed limits of feature level 3
-    /// apply, because an embedder's frames may fit no more. Public for the simulator only.
-    #[doc(hidden)]
+    /// The most bytes and milliseconds of a script or transaction. Without them, only the fixed limits apply.
     pub execution_limits: Option<(u64, u64)>,
-    /// The most that slow disks add to a request's timeout. Public for the simulator only.
-    #[doc(hidden)]
+    /// The most that slow disks add to a request's timeout.
     pub disk_wait_ms: u64,
     /// `limits.run_abandoned_writes`.
     pub(crate) runs_abandoned_writes: bool,
@@ -106,7 +96,7 @@ pub struct Settings {
     pub(crate) snapshot_state: Option<Box<Store>>,
 }
 
-impl Settings {
+impl Options {
     /// Whether the writes of applications run only on their own node, while it leads.
     #[inline]
     pub(crate) fn pins_writes(&self) -> bool {
@@ -117,8 +107,7 @@ impl Settings {
         self.redis_mode == RedisMode::Standalone
     }
 
-    /// Sets `shard.slots`. Public for the simulator only.
-    #[doc(hidden)]
+    /// Sets `shard.slots`.
     pub fn set_slots(&mut self, range: &str) {
         self.slots = SlotRange::parse(range);
     }

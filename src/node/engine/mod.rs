@@ -16,7 +16,7 @@ mod users;
 use std::sync::Arc;
 
 use crate::kv::{Defragmentation, History, Store, StoredUsers};
-use crate::node::context::{CENSUS, Now, Options, Received, Settings, SnapshotEvent};
+use crate::node::context::{CENSUS, Now, Options, Received, SnapshotEvent};
 use crate::node::membership::Joining;
 use crate::node::replica::{Replica, UnreadableEntry};
 use crate::node::snapshot::Summary;
@@ -37,7 +37,6 @@ pub(crate) use users::AppliedUsers;
 /// What a node starts from.
 pub(crate) struct Start {
     pub(crate) options: Options,
-    pub(crate) settings: Settings,
     pub(crate) raft: Raft,
     pub(crate) store: Store,
     /// The feed history that leads to `store`.
@@ -82,7 +81,6 @@ impl Engine {
             .with_feeds(shared.open_feeds(start.history))
             .with_links(shared.links.clone())
             .with_ledger(Arc::clone(&shared.ledger))
-            .with_settings(start.settings)
             .with_joining(start.joining)
             .with_host_check(shared.health_check.clone())
             .with_stop_flag(Arc::clone(&shared.is_stopping))
@@ -172,7 +170,7 @@ impl Engine {
                 Notice::ClusterExists => self.replica.on_cluster_exists(),
             }
         }
-        if self.replica.context().settings.auto_join {
+        if self.replica.context().options.auto_join {
             self.advance_joining(&mut inputs.joins, host);
         }
         for submission in inputs.submissions.drain(..) {
@@ -214,7 +212,7 @@ impl Engine {
                 shared.published.set_history(extent);
                 shared.deletions.forget_through(extent.earliest.last.index.0);
                 // `CONFIG SET` can change whether the node is a cache.
-                if replica.context().settings.bounds_cache_history {
+                if replica.context().options.bounds_cache_history {
                     host.bound_history(replica.cache_history_bytes());
                 }
             }

@@ -270,7 +270,7 @@ fn await_commit(cx: &Context, bound: Option<u64>) -> Step {
 }
 
 fn begin(cx: &mut Context, roster: &Roster, rebuilds: &Rebuilds, change: &MembershipChange) -> Step {
-    if cx.settings.is_volatile && matches!(change, MembershipChange::Add { id, .. } if *id != cx.raft.id()) {
+    if cx.options.is_volatile && matches!(change, MembershipChange::Add { id, .. } if *id != cx.raft.id()) {
         let text = "this node has persistence turned off, but members must sync each write; restart it with \
                     RAFTLINE_LISTEN__PEER, and it will; nothing was done";
         return Step::Reply(Reply::error(Code::Err, text));

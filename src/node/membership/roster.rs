@@ -31,7 +31,7 @@ const REMOVED_WITH_AUTO_JOIN: &str = "this node was removed from its cluster and
      it; to rejoin under the same node.id, start it with an empty data directory";
 
 pub fn removal_notice(cx: &Context) -> &'static str {
-    if cx.settings.auto_join {
+    if cx.options.auto_join {
         REMOVED_WITH_AUTO_JOIN
     } else {
         REMOVED
@@ -155,7 +155,7 @@ impl Roster {
 
     /// Whether this empty node must still rule out that a member has data: a listed one, or one that was added later.
     pub fn awaits_founders(&self, cx: &Context) -> bool {
-        cx.settings.founds_unanimously
+        cx.options.founds_unanimously
             && cx.raft.log().last().index == Index(0)
             && (!self.unconnected.is_empty() || cx.now.ticks.since(self.started) < LISTEN_MS)
     }
@@ -197,7 +197,7 @@ impl Roster {
         }
         self.published = published;
         let members = Members::of(&cx.raft, membership).with_restored(restored);
-        host.adopt_members(members.with_auto_join(cx.settings.auto_join));
+        host.adopt_members(members.with_auto_join(cx.options.auto_join));
     }
 
     /// Logs this node's removal once, and ends its feeds.
@@ -261,7 +261,7 @@ impl Roster {
                      restore that file on all nodes"
                 ));
             }
-            Some(Refusal::Wiped) if cx.settings.auto_join => {
+            Some(Refusal::Wiped) if cx.options.auto_join => {
                 return Some(format!(
                     "node {id} came back with another data directory: if that is empty, it rejoins once the cluster \
                      has a leader, and its STATUS shows what it waits for"

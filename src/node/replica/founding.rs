@@ -20,13 +20,13 @@ impl<C> Replica<C> {
     pub(super) fn restrict_founding(&mut self) {
         let is_barred = self.roster.is_rejected()
             || self.roster.awaits_founders(&self.cx)
-            || self.cx.settings.awaits_split;
+            || self.cx.options.awaits_split;
         self.cx.raft.set_refused(is_barred);
     }
 
     /// Runs the timers of a founding.
     pub(super) fn review_founding(&mut self, host: &mut impl Host<CallId = C>) {
-        if self.cx.settings.founds_unanimously {
+        if self.cx.options.founds_unanimously {
             self.restrict_founding();
         }
         self.skip.take_if(|skip| !skip.retry(&self.cx, host));
@@ -70,10 +70,10 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Turns on `cluster.auto_join`. Call it after [`with_settings`](Self::with_settings).
+    /// Turns on `cluster.auto_join`.
     #[doc(hidden)]
     pub fn with_joining(mut self, joining: Option<Joining>) -> Replica<C> {
-        self.cx.settings.auto_join = joining.is_some();
+        self.cx.options.auto_join = joining.is_some();
         Replica { joining, ..self }
     }
 

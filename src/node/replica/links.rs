@@ -21,7 +21,7 @@ impl<C> Replica<C> {
     #[inline]
     pub(super) fn follow_links(&mut self) {
         let cx = &self.cx;
-        let standing = if cx.store.shard().is_some() || cx.settings.slots.is_some() {
+        let standing = if cx.store.shard().is_some() || cx.options.slots.is_some() {
             Standing::InShard
         } else if !cx.raft.is_leader()
             || !cx.has_applied_in_term()

@@ -41,7 +41,7 @@ use crate::node::cluster::{
     Absences, AppliedBy, ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities,
     Redelivery, Space, would_advance_time,
 };
-use crate::node::context::{Context, Host, Local, Now, Options, Settings};
+use crate::node::context::{Context, Host, Local, Now, Options};
 use crate::node::diagnostics::Diagnostics;
 use crate::node::feeds::Feeds;
 use crate::node::integrity::{Divergence, Rebuilds, Verifications};
@@ -142,7 +142,7 @@ impl<C> Replica<C> {
         let cx = Context::new(options, raft, store, now);
         let feeds = Feeds::new(cx.store.applied());
         let own_writes = OwnWrites::new(&cx);
-        Replica {
+        let mut replica = Replica {
             router: Router::new(),
             blocked: Blocked::new(cx.raft.id(), own_writes.sender()),
             registrar: Registrar::default(),
@@ -194,19 +194,14 @@ impl<C> Replica<C> {
             done: Vec::new(),
             carried_work: 0,
             cx,
-        }
+        };
+        replica.restrict_founding();
+        replica
     }
 
     /// Records write latencies in `stages`.
     pub fn measured_in(self, stages: Arc<Stages>) -> Replica<C> {
         Replica { stages, ..self }
-    }
-
-    /// Replaces the default settings.
-    pub fn with_settings(mut self, settings: Settings) -> Replica<C> {
-        self.cx.settings = settings;
-        self.restrict_founding();
-        self
     }
 
     /// Starts with these feeds, whose history must lead to the current state.

@@ -242,7 +242,7 @@ impl<C> Replica<C> {
     /// Whether some member may have a bulk deletion in its history.
     fn may_have_deletion(&self, time_ms: u64) -> bool {
         let now_ms = self.cx.store.unix_ms(time_ms);
-        let window = self.cx.settings.history.unwrap_or(HISTORY_DEFAULT);
+        let window = self.cx.options.history.unwrap_or(HISTORY_DEFAULT);
         let is_recent = |start_ms| Duration::from_millis(now_ms.saturating_sub(start_ms)) < window;
         self.noops.history_start_ms.is_some_and(is_recent) || !self.deletions.is_empty()
     }

@@ -102,7 +102,7 @@ impl<C> Replica<C> {
 
     /// Returns the slots and the client address of this node, if it may receive a copy.
     fn check_receiver(&self) -> Result<(SlotRange, &str), Error> {
-        let Some(slots) = self.cx.settings.slots.filter(|_| self.cx.settings.awaits_split) else {
+        let Some(slots) = self.cx.options.slots.filter(|_| self.cx.options.awaits_split) else {
             return Err(err("this node does not have shard.await_split; nothing was done"));
         };
         if let Some(obstacle) = self.founding_obstacle() {
@@ -192,7 +192,7 @@ impl<C> Replica<C> {
             members: members.map(|addresses| addresses.client.clone()).collect(),
             level: store.level().0,
             allowed_level: allowed_level(cx).0,
-            awaits_split: cx.settings.awaits_split,
+            awaits_split: cx.options.awaits_split,
             obstacle: self.founding_obstacle(),
             source: split.as_ref().map(|split| split.source),
             parts: parts

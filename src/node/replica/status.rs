@@ -46,7 +46,7 @@ impl<C> Replica<C> {
     #[inline]
     pub(super) fn watch_service(&mut self) {
         let is_out = self.cx.raft.leader().is_none()
-            && (self.cx.settings.pins_writes() || self.cx.store.delivers_at_least_once())
+            && (self.cx.options.pins_writes() || self.cx.store.delivers_at_least_once())
             && self.roster.leaderless_ms(self.cx.without_gaps()) >= self.cx.give_up_ms();
         self.cx.service = match (is_out, self.cx.service) {
             (false, _) => Service::Normal,
@@ -168,7 +168,7 @@ impl<C> Replica<C> {
     }
 
     fn disk_problems(&self, problems: &mut Vec<String>) {
-        if !self.cx.options.fsync && !self.cx.settings.is_volatile {
+        if !self.cx.options.fsync && !self.cx.options.is_volatile {
             problems.push(
                 "storage.fsync is false: acknowledged writes are lost when the power fails; set it to true and restart"
                     .into(),

@@ -83,7 +83,7 @@ pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
         return Some(Reply::error(Code::ClusterDown, text));
     }
     if cx.waits_to_be_added() {
-        if cx.settings.auto_join {
+        if cx.options.auto_join {
             let text = format!("{}: STATUS shows why; nothing was done", Error::NOT_JOINED);
             return Some(Reply::error(Code::ClusterDown, text));
         }

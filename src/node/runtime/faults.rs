@@ -40,7 +40,7 @@ pub(super) struct FaultInjector {
 impl FaultInjector {
     /// Returns `None` unless `raftline dev` started this node.
     pub fn start(cx: &Context) -> Option<FaultInjector> {
-        if !cx.settings.faults_from_stdin {
+        if !cx.options.faults_from_stdin {
             return None;
         }
         let (sender, faults) = watch::channel(Faults::default());

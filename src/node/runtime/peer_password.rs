@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use super::startup::Loaded;
 use crate::kv::{Control, FeatureLevel, decode_control};
-use crate::node::context::{Context, Settings};
+use crate::node::context::{Context, Options};
 use crate::raft::{Entry, Membership, Payload};
 use crate::storage::Identity;
 use crate::storage::fs::{RealFs, durable_replace};
@@ -31,20 +31,20 @@ pub(super) fn logged_level(loaded: &Loaded) -> FeatureLevel {
 
 /// A new or single node has no older peers, unless the operator has pinned the level for them.
 pub(super) fn choose(
-    settings: &Settings,
+    options: &Options,
     logged_level: FeatureLevel,
     identity: &Identity,
     members: &Membership,
     dir: &Path,
 ) -> PeerPassword {
-    let secret = settings.peer_secret.clone();
+    let secret = options.peer_secret.clone();
     let has_peers = identity.cluster_id.is_some() && members.others(identity.node_id).next().is_some();
     let level = FeatureLevel::V9;
-    let is_pinned = settings.max_feature_level.is_some_and(|pin| pin < level.0);
-    let required_from_level = if settings.admits_unproven_peers {
+    let is_pinned = options.max_feature_level.is_some_and(|pin| pin < level.0);
+    let required_from_level = if options.admits_unproven_peers {
         u32::MAX
     } else if secret.is_some()
-        && !settings.has_redis_password
+        && !options.has_redis_password
         && logged_level < level
         && (has_peers || is_pinned)
     {
@@ -58,7 +58,7 @@ pub(super) fn choose(
     PeerPassword {
         secret,
         required_from_level,
-        stored: settings.stores_peer_secret.then(|| open_secret(dir)),
+        stored: options.stores_peer_secret.then(|| open_secret(dir)),
     }
 }
 

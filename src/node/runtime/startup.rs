@@ -17,7 +17,7 @@ use super::snapshot_workers::SnapshotThreads;
 use super::worker::Worker;
 use super::{NodeError, Options, peer_password};
 use crate::kv::{History, Store};
-use crate::node::context::{Founding, Settings};
+use crate::node::context::Founding;
 use crate::node::engine::{Engine, Start};
 use crate::node::feeds::Archive;
 use crate::node::membership::Joining;
@@ -33,16 +33,15 @@ use crate::transport::{Members, Transport};
 /// The reason why the node had to stop.
 pub async fn run(
     mut options: Options,
-    mut settings: Settings,
     listener: TcpListener,
     mut queue: Queue,
     stop: CancellationToken,
     counters: impl FnOnce(Arc<Transport>),
 ) -> Result<(), NodeError> {
     let mut archive = Archive::new(RealFs, &options.storage, options.machine.min_free_space_bytes);
-    archive.is_off = settings.skips_feed_history;
-    let (dir, auto_join) = (options.storage.dir.clone(), settings.auto_join);
-    let state = settings.snapshot_state.take();
+    archive.is_off = options.machine.skips_feed_history;
+    let (dir, auto_join) = (options.storage.dir.clone(), options.machine.auto_join);
+    let state = options.machine.snapshot_state.take();
     let (loaded, history, replayed, joining) = tokio::select! {
         loaded = load(options.storage, options.membership, auto_join, archive.clone(), state, &mut queue) => loaded?,
         () = stop.cancelled() => return Ok(()),
@@ -52,7 +51,7 @@ pub async fn run(
     let (mut storage, identity) = (loaded.storage, loaded.identity);
     (options.machine.cluster_id, options.machine.incarnation) = (identity.cluster_id, identity.incarnation);
     storage.set_reserve(options.machine.min_free_space_bytes);
-    storage.set_history(settings.history.unwrap_or(storage::HISTORY_DEFAULT));
+    storage.set_history(options.machine.history.unwrap_or(storage::HISTORY_DEFAULT));
     options.raft.seed = random_u64()?;
     options.transport.cluster_id = identity.cluster_id;
     options.transport.incarnation = identity.incarnation;
@@ -62,14 +61,15 @@ pub async fn run(
     storage.set_alone(raft.membership().has_only(identity.node_id));
     let restored = Founding::new(identity.cluster_id, &loaded.store).restored(&raft);
     let members = Members::of(&raft, raft.membership().clone()).with_restored(restored);
-    let listener = Some(listener).filter(|_| !settings.rejects_peers);
-    let password = peer_password::choose(&settings, level, &identity, raft.membership(), &dir);
+    let listener = Some(listener).filter(|_| !options.machine.rejects_peers);
+    let password = peer_password::choose(&options.machine, level, &identity, raft.membership(), &dir);
     let stored_secret = password.stored.clone();
     let (transport, events) =
         Transport::start_on(options.transport, listener, password, members, random_u64()?);
     let transport = Arc::new(transport);
-    let joins = auto_join.then(|| JoinIo::start(&transport, dir.clone(), settings.join_secret.clone()));
-    queue.shared.health_check.directory.map().awaits_split = settings.awaits_split;
+    let joins =
+        auto_join.then(|| JoinIo::start(&transport, dir.clone(), options.machine.join_secret.clone()));
+    queue.shared.health_check.directory.map().awaits_split = options.machine.awaits_split;
     queue.process.transport.get_or_init(|| Arc::downgrade(&transport));
     counters(Arc::clone(&transport));
     let (snapshots, snapshot_events) =
@@ -79,7 +79,6 @@ pub async fn run(
     disk.submit(Job::MeasureFreeSpace);
     let start = Start {
         options: options.machine,
-        settings,
         raft,
         store: loaded.store,
         history,
@@ -226,7 +225,7 @@ pub fn open<F: Fs>(
 }
 
 /// Like [`open`]. With `skips_applied`, the applied part of the log is left on the disk for [`Replayed::apply`].
-/// `state` is [`Settings::snapshot_state`].
+/// `state` is `snapshot_state` of the options.
 pub(super) fn open_with<F: Fs>(
     fs: F,
     options: &storage::Options,

@@ -123,7 +123,7 @@ impl Checks {
             .prepare(cx, services, host)
             .ok_or(WriteDelay::Speculation)?;
         timer.audience = match first.proposal.proposer.tag() {
-            _ if cx.settings.is_standalone() => Audience::All,
+            _ if cx.options.is_standalone() => Audience::All,
             Some(tag) => Audience::Sender(tag.sender),
             None => Audience::Own,
         };

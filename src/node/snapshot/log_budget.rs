@@ -58,7 +58,7 @@ pub fn work_interval(cx: &Context) -> u64 {
 /// The log growth that triggers a snapshot.
 pub fn snapshot_interval(cx: &Context, free_bytes: u64) -> u64 {
     let (least, state_bytes) = (cx.options.snapshot_log_bytes, cx.store.bytes());
-    if state_bytes <= least || cx.settings.fixed_snapshot_interval {
+    if state_bytes <= least || cx.options.fixed_snapshot_interval {
         return least;
     }
     // The disk must still hold the snapshot, and the log that is appended while it is written.
@@ -80,7 +80,7 @@ fn padded_log_bytes(cx: &Context) -> u64 {
 #[inline]
 pub fn outweighs_state(cx: &Context) -> bool {
     let least = cx.store.bytes().saturating_mul(OUTWEIGHING_TIMES);
-    cx.settings.scales_log && padded_log_bytes(cx) > least.max(OUTWEIGHING_MIN_BYTES)
+    cx.options.scales_log && padded_log_bytes(cx) > least.max(OUTWEIGHING_MIN_BYTES)
 }
 
 /// Whether the log since the last snapshot may have taken half of the space that it can have. It must leave the

@@ -537,7 +537,7 @@ fn has_lagging_follower(cx: &Context) -> bool {
 /// state.
 fn max_log_bytes_in_memory(cx: &Context, is_quiet: bool) -> usize {
     let limit = cx.options.snapshot_log_bytes;
-    let least = match cx.settings.scales_log {
+    let least = match cx.options.scales_log {
         // A truncation goes below the limit, and must still leave what a follower lacks.
         true => SCALED_MIN_BYTES
             .max(cx.store.bytes())

@@ -10,10 +10,10 @@ use raftline::base::rng::Rng;
 use raftline::client;
 use raftline::kv::FeatureLevel;
 use raftline::node::{
-    APPLY_WRITTEN_BYTES, Host, Joining, Loaded, MachineOptions, Now, ReadMode, Replica, Settings,
-    SnapshotEvent, Stamp,
+    APPLY_WRITTEN_BYTES, Host, Joining, Loaded, MachineOptions, Now, ReadMode, Replica, SnapshotEvent, Stamp,
 };
 use raftline::raft::{self, Addresses, EntryId, Index, Membership, NodeId, Ticks, Window};
+use raftline::storage::Identity;
 use raftline::storage::JoinRecord;
 use raftline::transport::{CallId, Claim, Members, Profile};
 use raftline::unstable::{self, Done, Engine, Exit, Inputs};
@@ -391,20 +391,6 @@ impl Node {
         };
         let raft = resume(raft_options, recovered, now.ticks);
         self.adopt_members(Members::of(&raft, raft.membership().clone()));
-        let options = MachineOptions {
-            cluster_name: "simulation".into(),
-            cluster_id: identity.cluster_id,
-            incarnation: identity.incarnation,
-            addresses: addresses(self.id, 0),
-            request_timeout_ms: setup.request_timeout_ms,
-            snapshot_timeout_ms: setup.request_timeout_ms,
-            max_pending: setup.max_pending,
-            max_memory_bytes: setup.max_memory_bytes,
-            min_free_space_bytes: MIN_FREE_BYTES,
-            fsync: true,
-            snapshot_log_bytes: self.snapshot_log_bytes,
-            apply_written_bytes: setup.apply_written_bytes,
-        };
         // With a short queue, a connection itself rejects requests in the middle of a pipeline with BUSY.
         let has_short_queue = setup.max_pending == FEW_PENDING && rng.one_in(2);
         let queue_max = if has_short_queue { 3 } else { 1024 };
@@ -416,7 +402,7 @@ impl Node {
         );
         let history = unstable::history_since(store.time_ms() * rng.below(2));
         let engine = unstable::engine(
-            (options, self.settings(setup, &frontend)),
+            self.options(setup, &identity, &frontend),
             (raft, store),
             joining,
             &frontend.queue,
@@ -446,21 +432,33 @@ impl Node {
         Ok(())
     }
 
-    fn settings(&self, setup: &Setup, frontend: &Frontend) -> Settings {
-        let mut settings = Settings::default();
-        settings.max_feature_level = (self.version != Version::Current)
+    fn options(&self, setup: &Setup, identity: &Identity, frontend: &Frontend) -> MachineOptions {
+        let mut options = MachineOptions::default();
+        options.cluster_name = "simulation".into();
+        options.cluster_id = identity.cluster_id;
+        options.incarnation = identity.incarnation;
+        options.addresses = addresses(self.id, 0);
+        options.request_timeout_ms = setup.request_timeout_ms;
+        options.snapshot_timeout_ms = setup.request_timeout_ms;
+        options.max_pending = setup.max_pending;
+        options.max_memory_bytes = setup.max_memory_bytes;
+        options.min_free_space_bytes = MIN_FREE_BYTES;
+        options.fsync = true;
+        options.snapshot_log_bytes = self.snapshot_log_bytes;
+        options.apply_written_bytes = setup.apply_written_bytes;
+        options.max_feature_level = (self.version != Version::Current)
             .then_some(FeatureLevel::FLOOR.0)
             .or(setup.max_feature_level);
         // Most nodes take snapshots often, whatever the size of the state.
-        settings.fixed_snapshot_interval = !self.id.is_multiple_of(3);
-        settings.execution_limits = setup.execution_limits;
-        settings.disk_wait_ms = setup.disk_wait_ms;
-        settings.set_slots(setup.slots);
-        settings.priority = self.priority;
+        options.fixed_snapshot_interval = !self.id.is_multiple_of(3);
+        options.execution_limits = setup.execution_limits;
+        options.disk_wait_ms = setup.disk_wait_ms;
+        options.set_slots(setup.slots);
+        options.priority = self.priority;
         if setup.is_sentinel {
-            unstable::use_sentinel_mode(&mut settings, &frontend.service);
+            unstable::use_sentinel_mode(&mut options, &frontend.service);
         }
-        settings
+        options
     }
 
     fn resume_joining(&mut self, knows_cluster: bool, recovered: &mut raft::Recovered) -> Option<Joining> {

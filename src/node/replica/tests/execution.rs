@@ -11,7 +11,7 @@ const LARGE: &str = "for _ = 1, 1e6 do end return redis.call('SET', 'k', string.
 pub(super) fn with_budget() -> World {
     let mut world = cluster(|_| {});
     for id in 1..=3 {
-        world.machine(id).cx.settings.execution_limits = Some((1 << 30, 30_000));
+        world.machine(id).cx.options.execution_limits = Some((1 << 30, 30_000));
     }
     world
 }
@@ -201,7 +201,7 @@ fn keys_expire_between_two_long_scripts() {
 #[test]
 fn writes_stay_out_of_the_log_behind_any_slow_entry() {
     let mut world = super::slow_entries::with_sorted_set();
-    (1..=3).for_each(|id| world.machine(id).cx.settings.execution_limits = Some((1 << 30, 30_000)));
+    (1..=3).for_each(|id| world.machine(id).cx.options.execution_limits = Some((1 << 30, 30_000)));
     let mut slow = submit(&mut world, 2, command(&["ZREMRANGEBYSCORE", "z", "-inf", "249"]));
     world.pass(1500);
     let waiting = [command(&["INCR", "n"]), eval(SLOW)].map(|operation| submit(&mut world, 3, operation));

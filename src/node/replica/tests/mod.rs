@@ -44,8 +44,8 @@ use crate::kv::{
 };
 use crate::node::{
     APPLY_WRITTEN_BYTES, Answer, Filled, Host, Incoming, MachineOptions as Options, MembershipChange, Now,
-    Outcome, Outgoing, ReadMode, Replica, Settings, SnapshotEvent, Stamp, Task, Tasks, persist_batch,
-    read_snapshot, write_snapshot,
+    Outcome, Outgoing, ReadMode, Replica, SnapshotEvent, Stamp, Task, Tasks, persist_batch, read_snapshot,
+    write_snapshot,
 };
 use crate::raft::{
     self, Batch, EntryId, Envelope, Heartbeat, HeartbeatResponse, Index, Membership, Message, NodeId,
@@ -342,6 +342,8 @@ impl World {
     fn start_as(&mut self, id: u64, fs: &SimFs, incarnation: u64, membership: Membership) {
         let mut options = Options {
             incarnation,
+            max_feature_level: self.pinned.contains(&id).then_some(FeatureLevel::FLOOR.0),
+            fixed_snapshot_interval: self.fixed_snapshot_interval,
             ..machine_options(id)
         };
         (self.change)(&mut options);
@@ -365,14 +367,7 @@ impl World {
         raft_options.max_log_bytes = self.max_log_bytes;
         raft_options.promises_lease = self.promises_lease;
         let raft = Raft::new(raft_options, recovered, self.now.ticks);
-        let max_feature_level = self.pinned.contains(&id).then_some(FeatureLevel::FLOOR.0);
-        let machine = Replica::new(options, raft, store, self.now_at(id)).with_settings(Settings {
-            max_feature_level,
-            faults_from_stdin: false,
-            fixed_snapshot_interval: self.fixed_snapshot_interval,
-            history: None,
-            ..Settings::default()
-        });
+        let machine = Replica::new(options, raft, store, self.now_at(id));
         self.nodes
             .insert(id, (machine, Effects::new(id, incarnation, disk)));
     }
@@ -668,6 +663,7 @@ fn machine_options(id: u64) -> Options {
         fsync: true,
         snapshot_log_bytes: 1 << 40,
         apply_written_bytes: APPLY_WRITTEN_BYTES,
+        ..Options::default()
     }
 }
 

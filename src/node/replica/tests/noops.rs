@@ -165,7 +165,7 @@ fn a_removal_takes_an_entry_while_a_deletion_can_be_undone() {
 fn a_removal_takes_an_entry_until_the_history_is_long_enough() {
     let world = &mut cluster(|_| {});
     let leader = world.machine(1);
-    leader.cx.settings.history = Some(std::time::Duration::from_secs(1));
+    leader.cx.options.history = Some(std::time::Duration::from_secs(1));
     let now_ms = leader.cx.time_ms();
     leader.on_history_start(now_ms);
     assert_eq!(["DEL k", "LPOP q"].map(|text| entries(world, line(text))), [1, 0]);

@@ -12,7 +12,7 @@ fn with_priorities(priorities: &[u32]) -> World {
     world.pass(200);
     for (id, priority) in (1..).zip(priorities) {
         world.machine(id).priorities = Default::default();
-        world.machine(id).cx.settings.priority = *priority;
+        world.machine(id).cx.options.priority = *priority;
     }
     // Node 1 sees the old priorities first, so the transfer has passed over no voter.
     world.machine(1).health.review_now();
@@ -44,10 +44,10 @@ fn assert_takes_over_after(world: &mut World, id: u64, seconds: u64) {
 }
 
 fn crash_and_return(world: &mut World, id: u64) {
-    let priority = world.machine(id).cx.settings.priority;
+    let priority = world.machine(id).cx.options.priority;
     world.cut = vec![id];
     world.restart(id);
-    world.machine(id).cx.settings.priority = priority;
+    world.machine(id).cx.options.priority = priority;
     pass_seconds(world, 3);
     world.cut.clear();
 }

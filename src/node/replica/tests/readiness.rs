@@ -33,7 +33,7 @@ fn with_replaying_node() -> World {
     world.pass(1000);
     world.restart(3);
     world.nodes.get_mut(&3).unwrap().1.entries = Some(Vec::new());
-    world.machine(3).cx.settings.priority = 10;
+    world.machine(3).cx.options.priority = 10;
     // A short tenure during the set-up would delay the takeover.
     world.machine(1).priorities = Default::default();
     world
@@ -80,7 +80,7 @@ fn a_node_that_replays_its_log_is_no_successor_and_yields_if_it_is_elected() {
 #[ignore = "slow"]
 fn a_backlog_on_all_nodes_causes_no_election() {
     let mut world = with_sorted_set();
-    world.machine(3).cx.settings.priority = 10;
+    world.machine(3).cx.options.priority = 10;
     world.pass(200);
     world.transfer_to(2);
     let term = world.machine(2).status().term;

@@ -48,7 +48,7 @@ impl Scene {
     fn new() -> Scene {
         let mut world = World::new(3, |options| options.max_memory_bytes = 1_600_000);
         for id in 1..=3 {
-            let settings = &mut world.machine(id).cx.settings;
+            let settings = &mut world.machine(id).cx.options;
             settings.execution_limits = Some((1 << 30, 30_000));
         }
         world.wait_for_leader();
@@ -274,7 +274,7 @@ fn a_burst_gets_its_evictions_however_long_it_has_waited_for_a_script() {
 fn a_burst_gets_its_evictions_after_the_disks_have_paused() {
     for id in [1, 2] {
         let mut scene = Scene::new();
-        (1..=3).for_each(|id| scene.world.machine(id).cx.settings.disk_wait_ms = 56_000);
+        (1..=3).for_each(|id| scene.world.machine(id).cx.options.disk_wait_ms = 56_000);
         scene.world.paused_disks = vec![1, 2, 3];
         let counts = scene.burst(id);
         scene.pass(10_000);

@@ -11,7 +11,7 @@ fn patient(nodes: u64) -> World {
         1 => World::with_leader(1, |_| {}).0,
         _ => cluster(|_| {}),
     };
-    (1..=nodes).for_each(|id| world.machine(id).cx.settings.disk_wait_ms = 56_000);
+    (1..=nodes).for_each(|id| world.machine(id).cx.options.disk_wait_ms = 56_000);
     world
 }
 
@@ -97,7 +97,7 @@ fn a_partition_a_full_disk_and_an_explicit_timeout_end_the_wait() {
     let causes: [fn(&mut World, u64); 3] = [
         |world, id| world.cut = vec![id],
         |world, _| (1..=3).for_each(|id| world.free_space(id, 0)),
-        |world, id| world.machine(id).cx.settings.disk_wait_ms = 0,
+        |world, id| world.machine(id).cx.options.disk_wait_ms = 0,
     ];
     for (cause, id) in causes.into_iter().flat_map(|cause| [(cause, 1), (cause, 2)]) {
         let mut world = patient(3);

@@ -22,7 +22,7 @@ impl World {
 
     fn configure_delivery(&mut self, mode: DeliveryMode) {
         for (replica, _) in self.nodes.values_mut() {
-            replica.cx.settings.delivery = Some(DeliveryKeys { mode, except: None });
+            replica.cx.options.delivery = Some(DeliveryKeys { mode, except: None });
         }
     }
 }
@@ -102,11 +102,11 @@ fn the_configuration_takes_effect_once() {
 fn a_node_whose_configuration_differs_or_is_gone_reports_it() {
     let mut world = start();
     world.configure_delivery(DeliveryMode::AtLeastOnce);
-    world.nodes.get_mut(&2).unwrap().0.cx.settings.delivery = Some(DeliveryKeys {
+    world.nodes.get_mut(&2).unwrap().0.cx.options.delivery = Some(DeliveryKeys {
         mode: DeliveryMode::AtMostOnce,
         except: None,
     });
-    world.nodes.get_mut(&3).unwrap().0.cx.settings.delivery = None;
+    world.nodes.get_mut(&3).unwrap().0.cx.options.delivery = None;
     world.pass(1000);
     assert!(!world.has_problem(1, "cluster.delivery"));
     assert!(world.has_problem(2, "cluster.delivery (at-most-once)"));

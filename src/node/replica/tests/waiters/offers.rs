@@ -301,7 +301,7 @@ fn a_pause_of_all_disks_at_any_step_loses_no_element_and_fails_no_waiter() {
         for (replica, _) in world.nodes.values_mut() {
             (
                 replica.cx.options.request_timeout_ms,
-                replica.cx.settings.disk_wait_ms,
+                replica.cx.options.disk_wait_ms,
             ) = (4000, 56_000);
         }
         let mut clients = Vec::from([1, 2, 3].map(|node| world.block(node, "BLPOP q 2")));
