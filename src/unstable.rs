@@ -23,7 +23,7 @@ use crate::node::{
 pub use crate::proxy::{Close, Discovery, Leader, LinkError, Outage, Relay, Step};
 use crate::raft::{NodeId, Raft, Ticks};
 use crate::storage::{HistoryExtent, Point};
-use crate::transport::{CallId, Event, Notice};
+use crate::transport::{CallId, Event};
 
 /// Starts the engine behind a queue, with an empty feed history.
 pub fn engine(
@@ -69,7 +69,7 @@ pub fn local_reads(replica: &Replica<CallId>) -> u64 {
 
 /// The requests that count towards `max_pending`, plus those that the next iteration adds from clients and peers.
 pub fn demand(engine: &Engine, inputs: &Inputs) -> usize {
-    let is_call = |notice: &&Notice| matches!(notice, Notice::Event(Event::Call { .. }));
+    let is_call = |event: &&Event| matches!(event, Event::Call { .. });
     let submitted: usize = inputs.submissions.iter().map(|tasks| tasks.requests.len()).sum();
     engine.replica().pending() + submitted + inputs.events.iter().filter(is_call).count()
 }

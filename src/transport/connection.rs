@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::Failed;
 use super::codec::{CodecError, FrameDecoder, FrameEncoder, Outgoing};
-use super::event::{CallError, CallId, EVENT_BYTES, Event, Notice, Permit};
+use super::event::{CallError, CallId, EVENT_BYTES, Event, Permit};
 use super::handshake::PeerInfo;
 use super::outbox::{BATCH_BYTES, Outbox};
 use super::parts::{Fragments, is_long};
@@ -513,11 +513,11 @@ impl Connection {
             }
             (Packet::Report(report), _) => {
                 let from = self.link.peer.claim.node_id;
-                self.notify(Notice::Report { from, report }).await
+                self.notify(Event::Report { from, report }).await
             }
             (Packet::Lease(term, message), _) => {
                 let (from, to) = (self.link.peer.claim.node_id, self.shared.options.node_id);
-                self.notify(Notice::Lease(LeaseEnvelope {
+                self.notify(Event::Lease(LeaseEnvelope {
                     from,
                     to,
                     term,
@@ -528,9 +528,9 @@ impl Connection {
         }
     }
 
-    async fn notify(&self, notice: Notice) -> Result<(), End> {
+    async fn notify(&self, event: Event) -> Result<(), End> {
         let permit = self.reserve(EVENT_BYTES).await?;
-        self.shared.events.push(notice, Some(permit));
+        self.shared.events.push(event, Some(permit));
         Ok(())
     }
 

@@ -29,6 +29,8 @@ pub enum Event {
         peer: NodeId,
         /// The random number that identifies the peer's data directory.
         incarnation: u64,
+        /// What the peer has named in the handshake.
+        release: Release,
     },
     /// There is no connection to a member: one side rejects the other, or the member is unreachable. Sent only when the
     /// reason changes, and valid until the next `Connected`.
@@ -75,21 +77,6 @@ pub enum Event {
         /// The hash.
         hash: u64,
     },
-}
-
-/// An [`Event`], or a peer's information about itself.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Notice {
-    /// Something happened on a connection.
-    Event(Event),
-    /// The release that a peer runs. Precedes each [`Event::Connected`].
-    Release {
-        /// The node at the other end.
-        peer: NodeId,
-        /// What it has named in the handshake.
-        release: Release,
-    },
     /// A peer reported its health.
     Report {
         /// The sender.
@@ -101,21 +88,6 @@ pub enum Notice {
     Lease(LeaseEnvelope),
     /// This node is empty, and a member has data or has had it. Sent at most once.
     ClusterExists,
-}
-
-impl From<Event> for Notice {
-    fn from(event: Event) -> Notice {
-        Notice::Event(event)
-    }
-}
-
-impl Notice {
-    fn into_event(self) -> Option<Event> {
-        match self {
-            Notice::Event(event) => Some(event),
-            Notice::Release { .. } | Notice::Report { .. } | Notice::Lease(_) | Notice::ClusterExists => None,
-        }
-    }
 }
 
 /// Identifies a call from a peer. The response is sent only on the connection that the call arrived on.
@@ -195,7 +167,7 @@ pub(super) type Permit = OwnedSemaphorePermit;
 /// The connections' end of the queue.
 #[derive(Clone, Debug)]
 pub(super) struct EventSender {
-    queue: mpsc::UnboundedSender<(Notice, Option<Permit>)>,
+    queue: mpsc::UnboundedSender<(Event, Option<Permit>)>,
     capacity: Arc<Semaphore>,
     max_bytes: u32,
 }
@@ -203,8 +175,8 @@ pub(super) struct EventSender {
 /// The driver's end of the queue. Dropping it closes all connections.
 #[derive(Debug)]
 pub struct EventReceiver {
-    queue: mpsc::UnboundedReceiver<(Notice, Option<Permit>)>,
-    taken: Vec<(Notice, Option<Permit>)>,
+    queue: mpsc::UnboundedReceiver<(Event, Option<Permit>)>,
+    taken: Vec<(Event, Option<Permit>)>,
     capacity: Arc<Semaphore>,
 }
 
@@ -258,51 +230,29 @@ impl EventSender {
     }
 
     /// Appends an event, or drops it if the receiver is gone.
-    pub(super) fn push(&self, event: impl Into<Notice>, permit: Option<Permit>) {
-        let _ = self.queue.send((event.into(), permit));
+    pub(super) fn push(&self, event: Event, permit: Option<Permit>) {
+        let _ = self.queue.send((event, permit));
     }
 }
 
 impl EventReceiver {
     /// Waits for the next event. Returns `None` after shutdown, once the queue is empty. Cancel safe.
+    #[cfg(test)]
     pub async fn recv(&mut self) -> Option<Event> {
-        loop {
-            let (notice, _permit) = self.queue.recv().await?;
-            if let Notice::Event(event) = notice {
-                return Some(event);
-            }
-        }
+        self.queue.recv().await.map(|(event, _permit)| event)
     }
 
     /// Waits for at least one event, and appends up to `limit` queued events to `events`. Returns their number, which
     /// is 0 after shutdown, once the queue is empty. Cancel safe.
     pub async fn recv_many(&mut self, events: &mut Vec<Event>, limit: usize) -> usize {
-        let before = events.len();
-        while events.len() == before && self.queue.recv_many(&mut self.taken, limit).await > 0 {
-            events.extend(
-                self.taken
-                    .drain(..)
-                    .filter_map(|(notice, _permit)| notice.into_event()),
-            );
-        }
-        events.len() - before
+        let count = self.queue.recv_many(&mut self.taken, limit).await;
+        events.extend(self.taken.drain(..).map(|(event, _permit)| event));
+        count
     }
 
     /// Returns the next event, if one is queued.
     pub fn try_recv(&mut self) -> Option<Event> {
-        std::iter::from_fn(|| self.try_recv_notice()).find_map(Notice::into_event)
-    }
-
-    /// Like [`EventReceiver::recv_many`], but includes releases and reports.
-    pub async fn recv_notices(&mut self, notices: &mut Vec<Notice>, limit: usize) -> usize {
-        let count = self.queue.recv_many(&mut self.taken, limit).await;
-        notices.extend(self.taken.drain(..).map(|(notice, _permit)| notice));
-        count
-    }
-
-    /// Like [`EventReceiver::try_recv`], but includes releases and reports.
-    pub fn try_recv_notice(&mut self) -> Option<Notice> {
-        self.queue.try_recv().ok().map(|(notice, _permit)| notice)
+        self.queue.try_recv().ok().map(|(event, _permit)| event)
     }
 }
 

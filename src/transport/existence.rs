@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::connection::Link;
 use super::handshake::{self, HandshakeError, PeerInfo};
-use super::{Notice, Options, Shared, Transport};
+use super::{Event, Options, Shared, Transport};
 use crate::net::{Acceptor, Stream};
 use crate::raft::{NodeId, Term};
 
@@ -24,12 +24,12 @@ use crate::raft::{NodeId, Term};
 const HANDSHAKES_MAX: usize = 8;
 
 impl Transport {
-    /// Sends [`Notice::ClusterExists`] for what an earlier run has learned.
+    /// Sends [`Event::ClusterExists`] for what an earlier run has learned.
     pub(crate) fn set_cluster_exists(&self) {
         self.shared.set_cluster_exists();
     }
 
-    /// Completes when [`Notice::ClusterExists`] is sent.
+    /// Completes when [`Event::ClusterExists`] is sent.
     pub(crate) fn until_cluster_exists(&self) -> impl Future<Output = ()> + use<> {
         self.shared.cluster_exists.clone().cancelled_owned()
     }
@@ -70,7 +70,7 @@ impl Shared {
     fn set_cluster_exists(&self) {
         if !self.cluster_exists.is_cancelled() {
             self.cluster_exists.cancel();
-            self.events.push(Notice::ClusterExists, None);
+            self.events.push(Event::ClusterExists, None);
         }
     }
 }
@@ -118,10 +118,10 @@ mod tests {
         let (_transport, mut events) =
             Transport::start(Options::new(cluster_name, NodeId(2)), listener, members, 7);
         let mut notices = Vec::new();
-        events.recv_notices(&mut notices, 1).await;
+        events.recv_many(&mut notices, 1).await;
         match &notices[0] {
-            Notice::ClusterExists => true,
-            Notice::Event(Event::Refused { refusal, .. }) if !refusal.is_of_stranger() => false,
+            Event::ClusterExists => true,
+            Event::Refused { refusal, .. } if !refusal.is_of_stranger() => false,
             other => panic!("{other:?}"),
         }
     }

@@ -63,7 +63,7 @@ use tokio_util::task::TaskTracker;
 
 use self::connection::{End, Link};
 use self::event::EventSender;
-pub use self::event::{CallError, CallId, Event, EventReceiver, Notice};
+pub use self::event::{CallError, CallId, Event, EventReceiver};
 pub(crate) use self::existence::respond_while_loading;
 use self::handshake::Identity;
 pub(crate) use self::join::{JoinRequest, JoinSecret};

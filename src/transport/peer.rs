@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::{Connection, Link, Side};
-use super::event::{Event, Notice, Permit};
+use super::event::{Event, Permit};
 use super::handshake::{self, Established, HandshakeError};
 use super::members::Refusal;
 use super::{Shared, password, stored_secret};
@@ -170,10 +170,14 @@ impl Dialer {
         self.last_logged = None;
         self.log_change("connected");
         let release = link.peer.release.clone();
-        self.shared.events.push(Notice::Release { peer, release }, None);
-        self.shared
-            .events
-            .push(Event::Connected { peer, incarnation }, Some(connect_permit));
+        self.shared.events.push(
+            Event::Connected {
+                peer,
+                incarnation,
+                release,
+            },
+            Some(connect_permit),
+        );
         let sharing =
             AbortOnDropHandle::new(tokio::spawn(stored_secret::share(Arc::clone(&self.shared), peer)));
         let end = Connection::new(&self.shared, &link)

@@ -9,7 +9,7 @@ use crate::node::context::SnapshotEvent;
 use crate::node::memory::Limit;
 use crate::raft::{EntryId, LeaseMessage, Message};
 use crate::storage::{HistoryExtent, JoinRecord};
-use crate::transport::{Event, Notice, Profile};
+use crate::transport::{Event, Profile};
 
 /// What has happened since the last iteration. [`Engine::step`](super::Engine::step) takes it in this order.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub struct Inputs {
     /// From the threads that write, send and receive snapshots.
     pub snapshots: Vec<SnapshotEvent>,
     /// From the transport.
-    pub events: Vec<Notice>,
+    pub events: Vec<Event>,
     /// For `cluster.auto_join`.
     pub joins: Vec<JoinInput>,
     /// From connections and other holders of a handle.
@@ -74,12 +74,12 @@ pub enum JoinInput {
 impl Inputs {
     /// Whether there are acknowledgements from the disk or from followers, and nothing else.
     pub(super) fn are_acknowledgements(&self) -> bool {
-        let is_response = |notice: &Notice| match notice {
-            Notice::Event(Event::Raft(envelope)) => matches!(
+        let is_response = |event: &Event| match event {
+            Event::Raft(envelope) => matches!(
                 envelope.message,
                 Message::AppendEntriesResponse(_) | Message::HeartbeatResponse(_)
             ),
-            Notice::Lease(envelope) => matches!(envelope.message, LeaseMessage::Receipt { .. }),
+            Event::Lease(envelope) => matches!(envelope.message, LeaseMessage::Receipt { .. }),
             _ => false,
         };
         self.submissions.is_empty()

@@ -21,7 +21,7 @@ use crate::node::membership::Joining;
 use crate::node::replica::{Replica, UnreadableEntry};
 use crate::node::snapshot::Summary;
 use crate::raft::{EntryId, Raft, Ticks};
-use crate::transport::{CallId, Event, Notice};
+use crate::transport::{CallId, Event};
 pub(crate) use availability::Availability;
 use commit_schedule::CommitSchedule;
 pub use host::EngineHost;
@@ -159,16 +159,10 @@ impl Engine {
         for event in inputs.snapshots.drain(..) {
             self.on_snapshot(event, host);
         }
-        let is_call = |notice: &&Notice| matches!(notice, Notice::Event(Event::Call { .. }));
+        let is_call = |event: &&Event| matches!(event, Event::Call { .. });
         let mut arrived = inputs.events.iter().filter(is_call).count();
-        for notice in inputs.events.drain(..) {
-            match notice {
-                Notice::Event(event) => self.on_event(event, host),
-                Notice::Release { peer, release } => self.replica.on_release(peer, release),
-                Notice::Report { from, report } => self.replica.on_report(from, report),
-                Notice::Lease(envelope) => self.replica.on_lease_message(envelope),
-                Notice::ClusterExists => self.replica.on_cluster_exists(),
-            }
+        for event in inputs.events.drain(..) {
+            self.on_event(event, host);
         }
         if self.replica.context().options.auto_join {
             self.advance_joining(&mut inputs.joins, host);
@@ -251,7 +245,11 @@ impl Engine {
     fn on_event(&mut self, event: Event, host: &mut impl EngineHost) {
         let replica = &mut self.replica;
         match event {
-            Event::Connected { peer, incarnation } => replica.on_connected(peer, incarnation),
+            Event::Connected {
+                peer,
+                incarnation,
+                release,
+            } => replica.on_connected(peer, incarnation, release),
             Event::Refused { peer, refusal } => replica.on_refused(peer, refusal),
             Event::Disconnected { peer, by_peer } => {
                 replica.on_disconnected(peer, by_peer);
@@ -265,6 +263,9 @@ impl Engine {
             }
             Event::Call { id, term, command } => replica.on_call(id, term, &command, host),
             Event::Answer { token, result } => replica.on_answer(token, result),
+            Event::Report { from, report } => replica.on_report(from, report),
+            Event::Lease(envelope) => replica.on_lease_message(envelope),
+            Event::ClusterExists => replica.on_cluster_exists(),
             Event::StateHash { from, index, hash } => replica.on_state_hash(from, index, hash),
         }
     }

@@ -41,13 +41,9 @@ impl<C> Replica<C> {
         self.cx.raft.step_lease(envelope);
     }
 
-    /// Records the release that a peer named in its handshake. Call it before [`on_connected`](Self::on_connected).
-    pub fn on_release(&mut self, peer: NodeId, release: Release) {
+    /// Records a new connection to a peer with this incarnation and release.
+    pub fn on_connected(&mut self, peer: NodeId, incarnation: u64, release: Release) {
         self.cx.peers.set_release(peer, release);
-    }
-
-    /// Records a new connection to a peer with this incarnation.
-    pub fn on_connected(&mut self, peer: NodeId, incarnation: u64) {
         self.roster.connected(peer);
         self.applied_by.forget(peer);
         self.copies.insert(peer, Page::Wanted(0));

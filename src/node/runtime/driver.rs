@@ -150,7 +150,7 @@ impl Driver {
             () = stop.cancelled() => {}
             Some(done) = self.done.recv() => inputs.done.push(done),
             Some(event) = self.snapshot_events.recv() => inputs.snapshots.push(event),
-            _ = self.events.recv_notices(&mut inputs.events, INPUTS_MAX) => {}
+            _ = self.events.recv_many(&mut inputs.events, INPUTS_MAX) => {}
             _ = self.queue.submissions.recv_many(&mut inputs.submissions, INPUTS_MAX) => {}
             Some(input) = join => inputs.joins.push(input),
             () = self.timer.as_mut() => {}
@@ -182,7 +182,7 @@ impl Driver {
             inputs.snapshots.push(event);
         }
         while inputs.events.len() < INPUTS_MAX
-            && let Some(event) = self.events.try_recv_notice()
+            && let Some(event) = self.events.try_recv()
         {
             inputs.events.push(event);
         }

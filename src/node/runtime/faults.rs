@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::base::rng::Rng;
 use crate::node::context::Context;
 use crate::raft::{NodeId, Ticks};
-use crate::transport::{Event, Notice};
+use crate::transport::Event;
 
 /// Further responses pass without delay.
 const HELD_MAX: usize = 4096;
@@ -33,7 +33,7 @@ pub(super) struct FaultInjector {
     delay_max_ms: u64,
     rng: Rng,
     /// Delayed responses by due time and order of arrival.
-    held: BTreeMap<(Ticks, u64), Notice>,
+    held: BTreeMap<(Ticks, u64), Event>,
     arrivals: u64,
 }
 
@@ -78,12 +78,12 @@ impl FaultInjector {
     }
 
     /// Removes the notices that are dropped or delayed, and adds those whose delay is over.
-    pub fn apply(&mut self, now: Ticks, notices: &mut Vec<Notice>) {
+    pub fn apply(&mut self, now: Ticks, events: &mut Vec<Event>) {
         let (faults, own) = (self.faults.borrow(), self.own);
         let affects = |nodes: &BTreeSet<u64>, peer: NodeId| nodes.contains(&peer.0) || nodes.contains(&own.0);
-        notices.retain(|notice| !sender(notice).is_some_and(|peer| affects(&faults.isolated, peer)));
-        let is_delayed = |notice: &mut Notice| {
-            matches!(notice, Notice::Event(Event::Raft(envelope))
+        events.retain(|event| !sender(event).is_some_and(|peer| affects(&faults.isolated, peer)));
+        let is_delayed = |event: &mut Event| {
+            matches!(event, Event::Raft(envelope)
                 if !envelope.message.is_request() && affects(&faults.delayed, envelope.from))
         };
         for notice in notices
@@ -92,21 +92,21 @@ impl FaultInjector {
         {
             self.arrivals += 1;
             let due = now.after(self.rng.below(self.delay_max_ms + 1));
-            self.held.insert((due, self.arrivals), notice);
+            self.held.insert((due, self.arrivals), event);
         }
         while let Some(entry) = self.held.first_entry().filter(|entry| entry.key().0 <= now) {
-            notices.push(entry.remove());
+            events.push(entry.remove());
         }
     }
 }
 
 /// The sender of a message. Connection events and the results of calls have none, because they must not be lost.
-fn sender(notice: &Notice) -> Option<NodeId> {
-    match notice {
-        Notice::Event(Event::Raft(envelope)) => Some(envelope.from),
-        Notice::Lease(envelope) => Some(envelope.from),
-        Notice::Event(Event::Call { id, .. }) => Some(id.peer),
-        Notice::Event(Event::StateHash { from, .. }) | Notice::Report { from, .. } => Some(*from),
+fn sender(event: &Event) -> Option<NodeId> {
+    match event {
+        Event::Raft(envelope) => Some(envelope.from),
+        Event::Lease(envelope) => Some(envelope.from),
+        Event::Call { id, .. } => Some(id.peer),
+        Event::StateHash { from, .. } | Event::Report { from, .. } => Some(*from),
         _ => None,
     }
 }
@@ -116,18 +116,18 @@ mod tests {
     use super::*;
     use crate::raft::{Envelope, Message, Term, VoteResponse};
 
-    fn response(from: u64) -> Notice {
+    fn response(from: u64) -> Event {
         let message = Message::PreVoteResponse(VoteResponse {
             round: 0,
             vote_granted: true,
         });
-        Notice::Event(Event::Raft(Envelope {
+        Event::Raft(Envelope {
             from: NodeId(from),
             to: NodeId(1),
             term: Term(1),
             request_id: 0,
             message,
-        }))
+        })
     }
 
     #[test]
@@ -137,11 +137,11 @@ mod tests {
             delayed: (4..12).collect(),
         };
         let mut injector = FaultInjector::new(watch::channel(faults).1, NodeId(1), 100_000);
-        let mut pass = |now, mut notices| {
-            injector.apply(Ticks(now), &mut notices);
+        let mut pass = |now, mut events| {
+            injector.apply(Ticks(now), &mut events);
             notices
                 .iter()
-                .map(|notice| sender(notice).unwrap().0)
+                .map(|event| sender(event).unwrap().0)
                 .collect::<Vec<_>>()
         };
         assert_eq!(pass(0, (2..12).map(response).collect()), [3]);

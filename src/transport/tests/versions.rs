@@ -2,23 +2,21 @@
 
 use super::*;
 
-async fn notice(node: &mut Node) -> Notice {
-    let mut notices = Vec::new();
-    node.events.recv_notices(&mut notices, 1).await;
-    notices.remove(0)
-}
-
 #[test]
-fn the_release_precedes_the_connection_and_reports_travel_both_ways() {
+fn a_connection_names_the_release_and_reports_travel_both_ways() {
     run(async {
         let mut b = Node::start(options(2), &[]).await;
         let mut a = Node::start(options(1), &[(2, &b.address)]).await;
         let (peer, release) = (NodeId(2), Release::current());
-        assert_eq!(notice(&mut a).await, Notice::Release { peer, release });
-        assert!(matches!(
-            notice(&mut a).await,
-            Notice::Event(Event::Connected { .. })
-        ));
+        let incarnation = 1002;
+        assert_eq!(
+            a.event().await,
+            Event::Connected {
+                peer,
+                incarnation,
+                release
+            }
+        );
         let report = Report {
             allowed_level: 2,
             wall_ms: 7,
@@ -30,14 +28,14 @@ fn the_release_precedes_the_connection_and_reports_travel_both_ways() {
         };
         assert!(a.transport.report(peer, report));
         assert_eq!(
-            notice(&mut b).await,
-            Notice::Report {
+            b.event().await,
+            Event::Report {
                 from: NodeId(1),
                 report
             }
         );
         assert!(b.transport.report(NodeId(1), report), "on the inbound connection");
-        assert_eq!(notice(&mut a).await, Notice::Report { from: peer, report });
+        assert_eq!(a.event().await, Event::Report { from: peer, report });
     });
 }
 

@@ -49,7 +49,7 @@ use std::collections::btree_map::OccupiedEntry;
 use raftline::base::rng::Rng;
 use raftline::node::SnapshotEvent;
 use raftline::raft::{Envelope, Index, LeaseEnvelope, Message, NodeId, RoleName, Term};
-use raftline::transport::{CallError, Event as Peer, Members, Notice, Refusal};
+use raftline::transport::{CallError, Event as Peer, Members, Refusal};
 
 use crate::simulator::checker::{self, Checker};
 use crate::simulator::clients::Clients;
@@ -658,9 +658,9 @@ impl World {
         self.wake(id, time);
     }
 
-    fn input(&mut self, id: u64, notice: impl Into<Notice>) {
+    fn input(&mut self, id: u64, notice: Peer) {
         if let Some(process) = &mut self.node(id).process {
-            process.inputs.events.push(notice.into());
+            process.inputs.events.push(notice);
             self.wake_soon(id);
         }
     }
@@ -1076,7 +1076,7 @@ impl World {
         }
         let input = match body {
             Body::Message(envelope) => Peer::Raft(envelope).into(),
-            Body::Lease(envelope) => Notice::Lease(envelope),
+            Body::Lease(envelope) => Peer::Lease(envelope),
             Body::Call {
                 term,
                 sequence,
@@ -1104,7 +1104,7 @@ impl World {
             .into(),
             Body::Report(report) => {
                 self.note_report(from, to, &report);
-                Notice::Report {
+                Peer::Report {
                     from: NodeId(from),
                     report,
                 }
@@ -1156,8 +1156,14 @@ impl World {
             .effects
             .connected
             .insert(to);
-        self.input(from, Notice::Release { peer, release });
-        self.input(from, Peer::Connected { peer, incarnation });
+        self.input(
+            from,
+            Peer::Connected {
+                peer,
+                incarnation,
+                release,
+            },
+        );
     }
 
     /// Why the handshake fails, as the dialer sees it.

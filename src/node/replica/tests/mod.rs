@@ -536,8 +536,7 @@ impl World {
                     true => Release::new(Release::PREVIOUS, FeatureLevel::FLOOR.0),
                     false => Release::new("9.9.9", FeatureLevel::LATEST.0),
                 };
-                machine.on_release(peer, release);
-                machine.on_connected(peer, incarnation);
+                machine.on_connected(peer, incarnation, release);
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::node::runtime::NodeError;
 use crate::node::runtime::handle::reply_loading;
 use crate::node::snapshot::SnapshotError;
 use crate::raft::{Envelope, Message};
-use crate::transport::{Event, Notice};
+use crate::transport::Event;
 
 /// How often the response to the last chunk is repeated. A leader stops retaining its log for a silent follower.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,9 +57,9 @@ impl Driver {
             tokio::select! {
                 loaded = &mut loading => break loaded.unwrap_or(Err(SnapshotError::Stopped))?,
                 Some(submission) = self.queue.recv_tasks() => reply_loading(submission),
-                1.. = self.events.recv_notices(&mut inputs.events, INPUTS_MAX), if has_capacity => {
+                1.. = self.events.recv_many(&mut inputs.events, INPUTS_MAX), if has_capacity => {
                     // Raft resends what is lost.
-                    inputs.events.retain(|notice| !matches!(notice, Notice::Event(Event::Raft(_))));
+                    inputs.events.retain(|event| !matches!(event, Event::Raft(_)));
                 }
                 _ = repeat.tick() => {
                     self.io.transport.send(response.clone());

@@ -10,7 +10,7 @@ use raftline::base::rng::Rng;
 use raftline::node::{JoinAction, MembershipChange};
 use raftline::raft::{Index, NodeId, Term};
 use raftline::storage::JoinRecord;
-use raftline::transport::{Event as Peer, Notice, Profile};
+use raftline::transport::{Event as Peer, Profile};
 use raftline::unstable::JoinInput;
 use tokio::sync::oneshot;
 
@@ -429,8 +429,7 @@ impl World {
         }
         // As in the network, the messages of a wiped directory are lost with it.
         for process in self.nodes.values_mut().filter_map(|node| node.process.as_mut()) {
-            let is_lost =
-                |input: &Notice| matches!(input, Notice::Event(Peer::Raft(sent)) if sent.from.0 == id);
+            let is_lost = |input: &Peer| matches!(input, Peer::Raft(sent) if sent.from.0 == id);
             process.inputs.events.retain(|input| !is_lost(input));
         }
         self.joins.has_wiped = true;

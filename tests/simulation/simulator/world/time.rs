@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use raftline::base::rng::Rng;
 use raftline::kv;
 use raftline::raft::{EntryId, Index, Payload, Term};
-use raftline::transport::{Notice, Report};
+use raftline::transport::{Event as Peer, Report};
 
 use super::{Event, Fault, MS, Mark, World};
 use crate::simulator::node::EPOCH_MS;
@@ -110,7 +110,7 @@ impl World {
     }
 
     /// Removes the inputs that a process which has just resumed reads only in a later iteration, after its timers.
-    pub(super) fn take_unread(&mut self, id: u64) -> Vec<Notice> {
+    pub(super) fn take_unread(&mut self, id: u64) -> Vec<Peer> {
         let node = self.nodes.get_mut(&id).expect("a node");
         if !self.time.is_synchronized || self.now >= node.paused_until + BACKLOG_US {
             return Vec::new();
