@@ -75,7 +75,7 @@ impl Systemd {
         loop {
             let probed = admin::probe(node, PROBE_TIMEOUT).await;
             let (text, is_overdue) = match (probed, fetch_status(node).await) {
-                (Ok(()), Some(status)) if status.why_not_ready().is_some() => {
+                (Ok(()), Some(status)) if status.why_not_ready.is_some() => {
                     led = Instant::now();
                     (summary(&status), loaded.elapsed() >= CATCH_UP_GRACE)
                 }

@@ -132,7 +132,7 @@ impl Admin {
         // The read waits out a short election, and notices a lost quorum before the node's next own probe does.
         let probed = probe(&self.node, self.patience).await;
         let mut lines = match self.status().await {
-            Ok(status) if probed.is_ok() && status.why_not_ready().is_none() => {
+            Ok(status) if probed.is_ok() && status.why_not_ready.is_none() => {
                 return plain(StatusCode::OK, "ready\n".into());
             }
             Ok(status) => status.problems,
@@ -150,7 +150,7 @@ impl Admin {
             Ok(status) => reply(
                 StatusCode::OK,
                 "application/json",
-                format!("{}\n", status.to_json_with(Some(&self.node.versions()))),
+                format!("{}\n", status.to_json()),
             ),
             Err(why) => plain(StatusCode::SERVICE_UNAVAILABLE, why),
         }

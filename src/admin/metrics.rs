@@ -215,7 +215,8 @@ impl Collector for StageCollector {
         let (name, help) = ("write_stage", "Duration of each stage of a write");
         let unit = Some(&Unit::Seconds);
         let mut family = encoder.encode_descriptor(name, help, unit, MetricType::Histogram)?;
-        for (stage, distribution) in self.0.read_all() {
+        for (stage, distribution) in self.0.read() {
+            let stage = stage.name();
             let labels = [("stage", stage)];
             let (sum, count) = (distribution.sum() as f64 / 1e9, distribution.count());
             let buckets = seconds(&distribution);
@@ -334,7 +335,7 @@ fn numbers(status: &Status) -> [(&'static str, &'static str, u64); 19] {
         (
             "ready",
             "1 if this node is ready, otherwise 0",
-            u64::from(status.why_not_ready().is_none()),
+            u64::from(status.why_not_ready.is_none()),
         ),
         (
             "problems",

@@ -47,7 +47,7 @@ pub(super) fn metrics(
     }
     register! { metrics, node;
         /// The cluster feature level that this node has applied
-        gauge feature_level = node.versions().level.0.into();
+        gauge feature_level = node.published().level().map_or(0, |level| level.0.into());
         /// Writes rejected because their client closed while this node was paused or unreachable
         counter client_abandoned_writes = node.abandoned_writes().load();
         /// Bytes of polls between shards and of their responses, sent and received

@@ -27,13 +27,17 @@ fn status(addresses: &[&str], leader: u64) -> Status {
     }
 }
 
-fn topology<'a>(status: &'a Status, silent: &[u64]) -> Topology<'a> {
+fn topology(status: &Status, silent: &[u64]) -> Topology<'static> {
     let versions = Versions {
         silent: silent.iter().copied().map(NodeId).collect(),
         down_ms: silent.iter().map(|id| (NodeId(*id), 1500)).collect(),
         ..Versions::default()
     };
-    Topology::new(status, &versions, "[::ffff:192.0.2.1]:9")
+    let status = Box::leak(Box::new(Status {
+        versions,
+        ..status.clone()
+    }));
+    Topology::new(status, "[::ffff:192.0.2.1]:9")
 }
 
 /// The reply in the line protocol, on one line and with `#` for the padding of node names.

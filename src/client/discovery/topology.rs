@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use crate::base::address::split_address;
 use crate::kv::{Code, Error};
-use crate::node::{Status, Versions};
+use crate::node::Status;
 use crate::raft::NodeId;
 
 pub(crate) struct Topology<'a> {
@@ -31,7 +31,8 @@ pub(super) struct Endpoint {
 
 impl<'a> Topology<'a> {
     /// `local_address` is the address at which the client reached this node.
-    pub(crate) fn new(status: &'a Status, versions: &Versions, local_address: &str) -> Topology<'a> {
+    pub(crate) fn new(status: &'a Status, local_address: &str) -> Topology<'a> {
+        let versions = &status.versions;
         let members = status.members.iter().map(|member| {
             let (is_myself, is_up) = (member.id == status.node, !versions.silent.contains(&member.id));
             let (host, port) = split_address(&member.client);

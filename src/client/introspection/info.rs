@@ -327,7 +327,11 @@ fn errorstats(_: &Status, service: &Service) -> Vec<String> {
 
 /// The latency of each write stage in nanoseconds, as a histogram from which programs can compute differences.
 fn stages(_: &Status, service: &Service) -> Vec<String> {
-    let stages = service.node.stages().read_all();
+    let stages = service
+        .node
+        .stages()
+        .read()
+        .map(|(stage, times)| (stage.name(), times));
     stages
         .map(|(stage, times)| format!("stage_{stage}:{times}"))
         .collect()

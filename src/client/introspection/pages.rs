@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::base::words::counted;
 use crate::kv::{Error, Reply, integer};
-use crate::node::{Member, MemberProgress, RedisMode, Role, Status, Versions};
+use crate::node::{Member, MemberProgress, RedisMode, Role, Status};
 use crate::raft::Index;
 use crate::storage::HistoryExtent;
 
@@ -27,7 +27,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
             Response::Page(info(sections, status, service, service.persona(client), db))
         }
         Page::Status => strings(overview(status, service, client)).into(),
-        Page::Json => value(status.to_json_with(Some(&service.node.versions()))).into(),
+        Page::Json => value(status.to_json()).into(),
         Page::Members => {
             let members = status.members.iter().map(|member| entry(status, member));
             Response::Reply(Reply::List(members.collect()))
@@ -37,7 +37,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
             if let Some(error) = rejection(query, service, client) {
                 return error.into();
             }
-            let topology = Topology::new(status, &service.node.versions(), &client.local_address);
+            let topology = Topology::new(status, &client.local_address);
             let layout = |_| Layout::sharded(&service.node.directory().map(), status.node);
             discovery::render(query, &topology, service.node.shard().map(layout))
         }
@@ -72,7 +72,7 @@ pub(crate) fn must_disconnect(page: &Page, status: &Status, service: &Service, c
     matches!(page, Page::Info(sections) if matches!(&sections[..], [only] if only == "replication"))
         && status.leader.is_none()
         && service.persona(client).has(Trait::DropsWhenCutOff)
-        && !Topology::new(status, &service.node.versions(), "").expects_leader()
+        && !Topology::new(status, "").expects_leader()
 }
 
 /// One member of RAFT MEMBERS: id, role, peer address, client address, match index or nothing.
@@ -136,7 +136,7 @@ pub(super) fn replicas_shown<'a>(
             match_index: status.commit,
             ..MemberProgress::default()
         };
-        let silent = service.node.versions().silent;
+        let silent = &status.versions.silent;
         let running = others.filter(|member| !silent.contains(&member.id));
         Some(running.map(|member| (member, progress)).collect())
     } else {
@@ -258,7 +258,7 @@ fn overview(status: &Status, service: &Service, client: &Client) -> Vec<String> 
     ];
     page.extend(deletion_line(service, client));
     page.extend(status.members.iter().map(|member| member_line(status, member)));
-    page.push(versions_line(status, &service.node.versions()));
+    page.push(versions_line(status));
     let (resources, protection) = (service.node.resources(), service.node.protection());
     page.push(format!("protection: {protection}"));
     page.extend(protection.warnings.iter().map(|text| format!("WARNING: {text}")));
@@ -278,7 +278,8 @@ fn overview(status: &Status, service: &Service, client: &Client) -> Vec<String> 
     page
 }
 
-fn versions_line(status: &Status, versions: &Versions) -> String {
+fn versions_line(status: &Status) -> String {
+    let versions = &status.versions;
     let releases = status
         .members
         .iter()

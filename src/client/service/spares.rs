@@ -73,7 +73,7 @@ async fn silent_members(node: &Node) -> Option<BTreeSet<NodeId>> {
     Some(
         unresponsive
             .map(|member| member.id)
-            .chain(node.versions().silent)
+            .chain(status.versions.silent.iter().copied())
             .collect(),
     )
 }

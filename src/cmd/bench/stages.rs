@@ -9,10 +9,10 @@ use super::record::Latencies;
 use super::socket::Server;
 use crate::base::histogram::Distribution;
 use crate::cmd::remote::request;
-use crate::node::{Stage, Stages};
+use crate::node::Stage;
 
-/// One server's histograms, in the order of [`Stage::ALL`], and then that of the admission.
-type Counted = [Distribution; Stage::ALL.len() + 1];
+/// One server's histograms, in the order of [`Stage::ALL`].
+type Counted = [Distribution; Stage::ALL.len()];
 
 /// The servers' readings from the start of a measurement.
 pub(super) struct Watch {
@@ -75,10 +75,7 @@ fn read_all(servers: &[Server]) -> Vec<anyhow::Result<Counted>> {
 
 fn parse_stages(page: &str) -> anyhow::Result<Counted> {
     let mut counted = Counted::default();
-    let names = Stage::ALL
-        .iter()
-        .map(|stage| stage.name())
-        .chain([Stages::ADMISSION]);
+    let names = Stage::ALL.into_iter().map(Stage::name);
     for (name, slot) in names.zip(&mut counted) {
         let name = format!("stage_{name}:");
         let line = page.lines().find_map(|line| line.strip_prefix(&name));
@@ -108,9 +105,9 @@ impl StageTimes {
     /// The name of each stage, and whether it is part of the commit. The admission is shown if any write has waited.
     fn named_rows(&self) -> Vec<(&'static str, bool, &Distribution)> {
         let mut rows = Vec::new();
-        for (stage, times) in self.rows() {
+        for (stage, times) in self.rows().filter(|(stage, _)| *stage != Stage::Admission) {
             if stage == Stage::Commit && self.admission().count() > 0 {
-                rows.push((Stages::ADMISSION, false, self.admission()));
+                rows.push((Stage::Admission.name(), false, self.admission()));
             }
             rows.push((stage.name(), stage.is_within_commit(), times));
         }
@@ -204,10 +201,7 @@ mod tests {
             let distribution = given.map_or("count=0,sum=0", |(_, distribution)| distribution);
             format!("stage_{stage}:{distribution}\r\n")
         };
-        let names = Stage::ALL
-            .iter()
-            .map(|stage| stage.name())
-            .chain([Stages::ADMISSION]);
+        let names = Stage::ALL.into_iter().map(Stage::name);
         let lines: String = names.map(counted).collect();
         format!("# Stages\r\n{lines}")
     }

@@ -11,7 +11,7 @@
 //! `fsync`) and the followers (`replicate`) work in parallel. A follower records `forward` in place of `commit` and
 //! `apply`. Internal entries (expiry, membership) are not measured, and a parked or rejected write counts only in the
 //! stages that it has completed. A write that the leader holds back, or whose script runs on a worker, also has the
-//! stage `admission` before `commit`. [`Stage`] lacks it, because embedders may match that enum exhaustively.
+//! stage `admission` before `commit`.
 //!
 //! The clock is read once per socket read, submission, event loop iteration, disk batch and flush, not per write.
 
@@ -70,11 +70,13 @@ pub enum Stage {
     Apply,
     /// After `Apply` or `Forward`: until the reply is written to the client's socket.
     Reply,
+    /// On the leader, before `Commit`: the wait of a write that it did not propose in the iteration in which it arrived.
+    Admission,
 }
 
 impl Stage {
     /// All stages, in order.
-    pub const ALL: [Stage; 9] = [
+    pub const ALL: [Stage; 10] = [
         Stage::Decode,
         Stage::Queue,
         Stage::Forward,
@@ -84,6 +86,7 @@ impl Stage {
         Stage::Replicate,
         Stage::Apply,
         Stage::Reply,
+        Stage::Admission,
     ];
 
     /// The name in lower case.
@@ -98,6 +101,7 @@ impl Stage {
             Stage::Replicate => "replicate",
             Stage::Apply => "apply",
             Stage::Reply => "reply",
+            Stage::Admission => "admission",
         }
     }
 
@@ -112,13 +116,10 @@ impl Stage {
 pub struct Stages {
     /// In the order of [`Stage::ALL`].
     histograms: [Histogram; Stage::ALL.len()],
-    admission: Histogram,
 }
 
 impl Stages {
-    pub(crate) const ADMISSION: &str = "admission";
-
-    /// Records the wait of a write that the leader did not propose in the iteration in which it arrived.
+    /// Does nothing for a write that has not waited.
     #[inline]
     pub(in crate::node) fn record_admission(&self, from: Stamp, to: Stamp) {
         if from != to

@@ -62,8 +62,12 @@ pub struct Status {
     pub pending: u64,
     /// Change feeds that are read from this node.
     pub feeds: u64,
-    /// What is wrong with this node or its cluster, each with what to do about it; empty when all is well. The node
-    /// is ready unless the first one starts with `not ready: `.
+    /// The feature level and the members' releases.
+    pub versions: Versions,
+    /// The first reason why the node is not ready; `None` if it is ready.
+    pub why_not_ready: Option<String>,
+    /// What is wrong with this node or its cluster, each with what to do about it; empty when all is well. The reasons
+    /// why it is not ready come first.
     pub problems: Vec<String>,
 }
 
@@ -111,7 +115,6 @@ pub struct MemberProgress {
 
 /// The cluster's feature level and the releases of its members, as one node knows them.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Versions {
     /// The level of the applied state.
     pub level: FeatureLevel,
@@ -138,13 +141,8 @@ impl Role {
 }
 
 impl Status {
-    /// Marks the problems that keep a node from being ready. This released type cannot gain a field for them.
+    /// Begins the problems that keep a node from being ready.
     pub(crate) const NOT_READY: &str = "not ready: ";
-
-    /// The first reason why the node is not ready; `None` if it is ready.
-    pub(crate) fn why_not_ready(&self) -> Option<&str> {
-        self.problems.first()?.strip_prefix(Status::NOT_READY)
-    }
 
     /// A member's role as shown by RAFT MEMBERS and in JSON.
     pub fn member_role(&self, member: &Member) -> &'static str {
@@ -155,14 +153,9 @@ impl Status {
         }
     }
 
-    /// The JSON object of RAFT STATUS and `/status`, on one line, without the fields that come from [`Versions`].
+    /// The JSON object of RAFT STATUS and `/status`, on one line.
     pub fn to_json(&self) -> String {
-        self.to_json_with(None)
-    }
-
-    /// The same, with the feature level and the members' releases if given.
-    pub(crate) fn to_json_with(&self, versions: Option<&Versions>) -> String {
-        let release = |member: &Member| versions?.members.get(&member.id);
+        let release = |member: &Member| self.versions.members.get(&member.id);
         let members = self
             .members
             .iter()
@@ -194,7 +187,7 @@ impl Status {
             state_hash: format!("{:016x}", self.state_hash),
             members,
             version: env!("CARGO_PKG_VERSION"),
-            feature_level: versions.map(|versions| versions.level.0),
+            feature_level: self.versions.level.0,
             problems: &self.problems,
         };
         // Serializing plain numbers and strings cannot fail; an empty object would show if it did.
@@ -218,8 +211,7 @@ struct JsonStatus<'a> {
     state_hash: String,
     members: Vec<JsonMember<'a>>,
     version: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    feature_level: Option<u32>,
+    feature_level: u32,
     problems: &'a [String],
 }
 

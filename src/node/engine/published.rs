@@ -15,7 +15,7 @@ use crate::kv::{
     CacheCounts, DataVersion, DatabaseSize, ExecutionBudget, FeatureLevel, RedeliveryCounts, ScriptCounts,
     Shard, Store,
 };
-use crate::node::api::{Presence, Protection, Resources, Versions};
+use crate::node::api::{Presence, Protection, Resources};
 use crate::node::cluster::{protection, wall_clock_error_ms};
 use crate::node::replica::Replica;
 use crate::storage::HistoryExtent;
@@ -42,8 +42,6 @@ pub(crate) struct Published {
 /// caller asks for first.
 #[derive(Debug, Default)]
 pub(crate) struct Statistics {
-    /// The feature level and the members' releases.
-    pub(crate) versions: Versions,
     /// The databases that have keys.
     pub(crate) database_sizes: Option<Vec<DatabaseSize>>,
     pub(crate) script_counts: Option<ScriptCounts>,
@@ -142,7 +140,6 @@ impl Published {
 
     pub(super) fn update_statistics<C>(&self, replica: &Replica<C>) {
         let statistics = Statistics {
-            versions: replica.versions(),
             resources: replica.resources(),
             protection: protection(replica.context()),
             blocking_keys: replica.blocking_keys(),

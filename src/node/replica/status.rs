@@ -158,6 +158,8 @@ impl<C> Replica<C> {
             members: raft.membership.addresses.iter().map(member).collect(),
             pending: self.pending() as u64,
             feeds: self.reads.feeds().len() as u64,
+            versions: self.versions(),
+            why_not_ready: self.readiness_problems(&raft).next(),
             problems: self.problems(&raft),
         }
     }

@@ -17,9 +17,7 @@ use crate::kv::{
     CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, History, LinkId, RedeliveryCounts,
     Reply, ScriptCounts, Shard,
 };
-use crate::node::api::{
-    Answer, Inspection, Outcome, Protection, Resources, Stages, Stamp, Task, Tasks, Versions,
-};
+use crate::node::api::{Answer, Inspection, Outcome, Protection, Resources, Stages, Stamp, Task, Tasks};
 use crate::node::cluster::Directory;
 use crate::node::engine::{AppliedUsers, Availability, Inputs, Published, Shared};
 use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, Tracker};
@@ -124,11 +122,6 @@ impl Node {
     #[inline]
     pub(crate) fn published(&self) -> &Published {
         &self.shared.published
-    }
-
-    /// The feature level and the members' releases, as of the latest reply to [`Task::Status`].
-    pub(crate) fn versions(&self) -> Versions {
-        self.published().statistics().versions.clone()
     }
 
     /// The bulk deletions within the history.

@@ -8,7 +8,7 @@ use super::*;
 const SLOW: [&str; 5] = ["ZDIFFSTORE", "y", "2", "z", "z"];
 
 fn is_ready(world: &mut World, id: u64) -> bool {
-    world.machine(id).status().why_not_ready().is_none()
+    world.machine(id).status().why_not_ready.is_none()
 }
 
 fn submit_slow(world: &mut World, id: u64, count: usize) {
@@ -214,7 +214,7 @@ fn a_leader_that_commits_nothing_reports_it_and_extends_leases() {
     world.loses = |_| false;
     world.disconnect(2);
     world.passes_until("a commit", |world| {
-        world.nodes[&1].0.status().why_not_ready().is_none()
+        world.nodes[&1].0.status().why_not_ready.is_none()
     });
     for (ms, leases) in [(4000, 1), (1100, 0)] {
         world.pass(ms);
