@@ -31,41 +31,30 @@ pub trait Host {
     fn store_chunk(&mut self, envelope: Envelope);
 
     /// Writes a snapshot of this state: see [`write_snapshot`](crate::node::write_snapshot). [`SnapshotEvent::Written`]
-    /// follows. One at a time.
-    fn take_snapshot(&mut self, header: SnapshotHeader, view: View);
-
-    /// Like [`Host::take_snapshot`], and also saves the feed history for the next start. The default does not save it.
-    fn take_snapshot_with_history(&mut self, header: SnapshotHeader, view: View, _history: History) {
-        self.take_snapshot(header, view);
-    }
+    /// follows. One at a time. The feed history is saved with it, for the next start.
+    fn take_snapshot(&mut self, header: SnapshotHeader, view: View, history: History);
 
     /// Registers a snapshot and compacts the log, in order with the batches. [`SnapshotEvent::Adopted`] follows.
     fn adopt_snapshot(&mut self, committed: Committed, drop_upto: EntryId);
 
     /// Records that the log in memory begins after this applied entry, so that the next start need not keep more.
-    fn mark_applied(&mut self, _last: EntryId) {}
+    fn mark_applied(&mut self, last: EntryId);
 
     /// Removes the preallocated log segments.
-    fn release_spares(&mut self) {}
+    fn release_spares(&mut self);
 
     /// Measures free disk space, then notifies the replica.
     fn measure_free_space(&mut self);
 
-    /// Runs a slow script in the background. The replica polls for the result. The default runs it before returning.
-    fn run_script(&mut self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
+    /// Runs a slow script in the background. The replica polls for the result.
+    fn run_script(&mut self, job: Box<dyn FnOnce() + Send>);
 
     /// Like [`Host::run_script`], for a script that writes nothing and so should not delay those that do.
-    fn run_read_only_script(&mut self, job: Box<dyn FnOnce() + Send>) {
-        self.run_script(job);
-    }
+    fn run_read_only_script(&mut self, job: Box<dyn FnOnce() + Send>);
 
     /// Applies a slow entry in the background. The replica polls for the result, and applies the entry itself if the
-    /// job is dropped. The default runs it before returning.
-    fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
+    /// job is dropped.
+    fn run_entry(&mut self, job: Box<dyn FnOnce() + Send>);
 
     /// Frees a replaced or flushed state in the background.
     fn discard(&mut self, garbage: Garbage);
@@ -80,15 +69,10 @@ pub trait Host {
 
     /// Ends the connection that carries the calls to a peer, and discards what it has not delivered. Without that, a
     /// cancelled call can still arrive.
-    #[doc(hidden)]
-    fn abort_connection(&mut self, _to: NodeId) {}
+    fn abort_connection(&mut self, to: NodeId);
 
-    /// The peer that made a call. If the host does not name it, a forwarded write that changes nothing takes one more
-    /// round trip.
-    #[doc(hidden)]
-    fn caller_of(&self, _call: &Self::CallId) -> Option<NodeId> {
-        None
-    }
+    /// The peer that made a call.
+    fn caller_of(&self, call: &Self::CallId) -> NodeId;
 
     /// Responds to a peer's call.
     fn answer(&mut self, call: Self::CallId, reply: Bytes);
@@ -96,17 +80,14 @@ pub trait Host {
     /// Sends the state hash at an index to all peers.
     fn tell_state_hash(&mut self, index: Index, hash: u64);
 
-    /// Sends this node's report to a peer whose release understands reports. It may be lost. Without reports a cluster
-    /// of several nodes stays at the lowest feature level.
-    fn report(&mut self, _to: NodeId, _report: Report) {}
+    /// Sends this node's report to a peer. It may be lost.
+    fn report(&mut self, to: NodeId, report: Report);
 
-    /// Sends a message about a follower's read lease. It may be lost. Without these messages, a follower's reads always
-    /// ask the leader.
-    #[doc(hidden)]
-    fn send_lease(&mut self, _envelope: LeaseEnvelope) {}
+    /// Sends a message about a follower's read lease. It may be lost.
+    fn send_lease(&mut self, envelope: LeaseEnvelope);
 
     /// Rejects peers whose highest feature level is below this one.
-    fn require_level(&mut self, _level: u32) {}
+    fn require_level(&mut self, level: u32);
 
     /// Sets the latest membership of the log, which may be reverted later. The host keeps a connection to every server
     /// in its `addresses`, which may include departing members.
@@ -116,8 +97,7 @@ pub trait Host {
     fn mark_rebuild(&mut self);
 
     /// Makes the next resync keep the log and the snapshots. [`Host::mark_rebuild`] follows.
-    #[doc(hidden)]
-    fn keep_contradicted(&mut self) {}
+    fn keep_contradicted(&mut self);
 
     /// Durably records that this node has recovered the entries that it lost, so that it may vote again.
     fn clear_recovering(&mut self);
@@ -129,9 +109,7 @@ pub trait Host {
     fn mint_cluster_id(&mut self) -> [u8; 16];
 
     /// The current instant, for latency metrics and the time slices of scripts. Unset if the host does not measure.
-    fn stamp(&self) -> Stamp {
-        Stamp::default()
-    }
+    fn stamp(&self) -> Stamp;
 }
 
 /// The result of background work on a snapshot.

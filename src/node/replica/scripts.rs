@@ -92,7 +92,7 @@ impl<C> Replica<C> {
         };
         // The stream is current, so the peer sent the script in this term.
         let is_confirmed = matches!(&caller, Caller::Peer(call)
-            if host.caller_of(call).is_some_and(|peer| self.cx.raft.is_confirmed_by_request(peer)));
+            if self.cx.raft.is_confirmed_by_request(host.caller_of(call)));
         self.unlogged.push(Held {
             caller,
             reply,

@@ -6,7 +6,7 @@
 
 use super::Replica;
 use crate::base::slot::SlotRange;
-use crate::kv::{Code, Error, Reply, Store, err};
+use crate::kv::{Code, Error, History, Reply, Store, err};
 use crate::node::api::{KnownShard, SplitInfo, SplitStep};
 use crate::node::cluster::allowed_level;
 use crate::node::context::{Host, Local, Received};
@@ -133,7 +133,7 @@ impl<C> Replica<C> {
             keys = store.len(),
             "writing the copy from the shard that is being split"
         );
-        host.take_snapshot(header.clone(), store.view());
+        host.take_snapshot(header.clone(), store.view(), History::new(store.applied()));
         self.receiver.installing = Some(Box::new(Installing { header, store, local }));
     }
 

@@ -58,12 +58,7 @@ impl Host for Io {
         self.snapshots.store_chunk(envelope);
     }
 
-    fn take_snapshot(&mut self, header: SnapshotHeader, view: View) {
-        let history = History::new(view.applied());
-        self.take_snapshot_with_history(header, view, history);
-    }
-
-    fn take_snapshot_with_history(&mut self, header: SnapshotHeader, view: View, history: History) {
+    fn take_snapshot(&mut self, header: SnapshotHeader, view: View, history: History) {
         self.snapshots.save_deletions(self.deletions.clone());
         self.snapshots.take(header, view, history);
     }
@@ -119,8 +114,8 @@ impl Host for Io {
         self.transport.abort(to);
     }
 
-    fn caller_of(&self, call: &CallId) -> Option<NodeId> {
-        Some(call.peer)
+    fn caller_of(&self, call: &CallId) -> NodeId {
+        call.peer
     }
 
     fn answer(&mut self, call: CallId, reply: Bytes) {

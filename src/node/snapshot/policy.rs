@@ -373,7 +373,7 @@ impl Compaction {
             scarce_bytes: if node.is_low_on_space { node.free_bytes } else { 0 },
         });
         let history = feeds.with_history(Clone::clone);
-        host.take_snapshot_with_history(header, cx.store.view(), history);
+        host.take_snapshot(header, cx.store.view(), history);
     }
 
     /// The log in memory must continue from the newest or the next snapshot, so that followers can catch up.

@@ -6,7 +6,7 @@
 //! take the time from the entry that commits the cluster's id. Each then writes that state as a snapshot at the new
 //! index, and installs it: see `raft::skip`. Only then does it record the id and accept writes.
 
-use crate::kv::Store;
+use crate::kv::{History, Store};
 use crate::node::context::{Context, Host, Received};
 use crate::raft::{Index, SKIP_DISTANCE_MIN, SnapshotHeader, Ticks};
 use crate::storage::Committed;
@@ -78,7 +78,7 @@ impl Skip {
             "writing the first snapshot of the restored cluster"
         );
         cx.raft.hold_committed(true);
-        host.take_snapshot(header.clone(), store.view());
+        host.take_snapshot(header.clone(), store.view(), History::new(to));
         Some(Skip {
             from,
             header,
@@ -101,7 +101,11 @@ impl Skip {
             return self.retry_at.is_none();
         }
         if self.retry_at.take_if(|at| *at <= cx.now.ticks).is_some() {
-            host.take_snapshot(self.header.clone(), self.store.view());
+            host.take_snapshot(
+                self.header.clone(),
+                self.store.view(),
+                History::new(self.store.applied()),
+            );
         }
         true
     }

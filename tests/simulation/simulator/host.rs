@@ -129,7 +129,7 @@ impl Host for Effects {
     fn store_chunk(&mut self, envelope: Envelope) {
         self.list.push(Effect::Disk(Job::StoreChunk(envelope)));
     }
-    fn take_snapshot(&mut self, header: SnapshotHeader, view: View) {
+    fn take_snapshot(&mut self, header: SnapshotHeader, view: View, _: raftline::kv::History) {
         let taking = Box::new(Taking::new(header, view));
         self.list.push(Effect::Disk(Job::Take(taking)));
     }
@@ -179,8 +179,8 @@ impl Host for Effects {
     fn abort_connection(&mut self, to: NodeId) {
         self.list.push(Effect::Abort(to.0));
     }
-    fn caller_of(&self, call: &transport::CallId) -> Option<NodeId> {
-        Some(unstable::call_parts(*call).0)
+    fn caller_of(&self, call: &transport::CallId) -> NodeId {
+        unstable::call_parts(*call).0
     }
     fn answer(&mut self, call: transport::CallId, reply: Bytes) {
         self.list.push(Effect::Answer(call.into(), reply));
@@ -202,6 +202,11 @@ impl Host for Effects {
     }
     fn mark_rebuild(&mut self) {
         self.list.push(Effect::Disk(Job::MarkRebuild));
+    }
+    fn release_spares(&mut self) {}
+    fn keep_contradicted(&mut self) {}
+    fn run_read_only_script(&mut self, job: Box<dyn FnOnce() + Send>) {
+        self.run_script(job);
     }
     fn clear_recovering(&mut self) {
         self.list.push(Effect::Disk(Job::ClearRecovering));

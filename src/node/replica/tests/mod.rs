@@ -205,7 +205,7 @@ impl Host for Effects {
         let received = stored.received.map(Box::new).map(SnapshotEvent::Received);
         self.snapshots.extend(received);
     }
-    fn take_snapshot(&mut self, header: SnapshotHeader, view: View) {
+    fn take_snapshot(&mut self, header: SnapshotHeader, view: View, _: kv::History) {
         let written = write_snapshot(&self.disk.storage.snapshots(), &header, &view, || true);
         let result = written.map_err(|error| error.to_string());
         self.snapshots.push(SnapshotEvent::Written { header, result });
@@ -238,8 +238,8 @@ impl Host for Effects {
     fn cancel(&mut self, sequence: u64) {
         self.calls.retain(|(_, other, ..)| *other != sequence);
     }
-    fn caller_of(&self, call: &(u64, u64)) -> Option<NodeId> {
-        Some(NodeId(call.0))
+    fn caller_of(&self, call: &(u64, u64)) -> NodeId {
+        NodeId(call.0)
     }
     fn answer(&mut self, call: (u64, u64), reply: Bytes) {
         self.answers.push((call, reply));
@@ -260,6 +260,17 @@ impl Host for Effects {
     }
     fn mark_rebuild(&mut self) {
         self.rebuilding = true;
+    }
+    fn release_spares(&mut self) {}
+    fn keep_contradicted(&mut self) {}
+    fn run_read_only_script(&mut self, job: Box<dyn FnOnce() + Send>) {
+        self.run_script(job);
+    }
+    fn mark_applied(&mut self, _: EntryId) {}
+    fn abort_connection(&mut self, _: NodeId) {}
+    fn send_lease(&mut self, _: raft::LeaseEnvelope) {}
+    fn stamp(&self) -> Stamp {
+        Stamp::default()
     }
     fn clear_recovering(&mut self) {}
     fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]) {
