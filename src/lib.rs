@@ -9,9 +9,8 @@
 //! | [`wire`] | A Protobuf encoding of its messages and entries. |
 //! | [`kv`] | The deterministic key-value state machine. |
 //!
-//! The other modules make up the `raftline` server and are not designed for reuse. In particular, [`node`] works only
-//! with [`kv`]. `docs/internals/architecture.md` describes the layers. The hidden module `unstable` serves the
-//! simulator, and may change in any release.
+//! The rest of the `raftline` server is private; `docs/internals/architecture.md` describes its layers. The hidden
+//! module `unstable` serves the binary, the tests and the benchmarks, and may change in any release.
 //!
 //! The crate links mimalloc and Lua 5.1, and pins `libmimalloc-sys` and `lua-src`. Cargo allows one copy of each native
 //! library, so your program cannot depend on another version of these, or on `mlua` with another Lua.
@@ -54,30 +53,30 @@
 //! assert_eq!(applied, ["hello"; 3]);
 //! ```
 
-pub mod base;
+mod base;
 pub mod kv;
 pub mod raft;
 mod script;
 pub mod wire;
 
-pub mod net;
+mod net;
 pub mod storage;
-pub mod transport;
+mod transport;
 
-pub mod node;
+mod node;
 
-pub mod admin;
-pub mod client;
+mod admin;
+mod client;
 mod proxy;
 
-pub mod config;
+mod config;
 
-pub mod logging;
-pub mod systemd;
+mod logging;
+mod systemd;
 
-pub mod server;
+mod server;
 
-pub mod cmd;
+mod cmd;
 
 #[doc(hidden)]
 pub mod unstable;

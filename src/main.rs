@@ -62,7 +62,7 @@ compile_error!("the `mutants` feature injects known bugs and is only for the `mu
 fn main() -> ExitCode {
     give_memory_back_in_time();
     use_small_pages();
-    raftline::cmd::run()
+    raftline::unstable::cmd::run()
 }
 
 /// Returns freed memory to the system once a minute. Under load, the in-memory log grows and shrinks by hundreds of
@@ -81,10 +81,10 @@ fn give_memory_back_in_time() {
     // SAFETY: sets a number, and no other thread runs yet.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, NEVER_MS) }
     let purge = || {
-        raftline::node::yield_to_requests();
+        raftline::unstable::node::yield_to_requests();
         loop {
             thread::sleep(PAUSE);
-            raftline::server::wait_for_memory_pressure(EVERY);
+            raftline::unstable::server::wait_for_memory_pressure(EVERY);
             // SAFETY: may be called by any thread at any time.
             unsafe { libmimalloc_sys::mi_collect(true) }
         }
@@ -97,7 +97,7 @@ fn give_memory_back_in_time() {
 /// fast-growing node for 100 ms or more, raised the p99 write latency by half, and doubled the memory of an idle node.
 /// If the call fails, the node is at worst slower.
 fn use_small_pages() {
-    raftline::base::platform::disable_huge_pages();
+    raftline::unstable::base::disable_huge_pages();
 }
 
 #[cfg(test)]

@@ -1,5 +1,51 @@
-//! What the simulator needs to run the nodes that users run. It is **not covered by the compatibility promise**, and
+//! What the binary, the tests and the benchmarks need of the private modules. The simulator runs the nodes that users
+//! run with it. It is **not covered by the compatibility promise**, and
 //! may change in any release. New hooks for tests belong here.
+
+pub mod base {
+    #[cfg(feature = "mutants")]
+    pub use crate::base::mutant;
+    pub use crate::base::platform::disable_huge_pages;
+    pub use crate::base::{escape, rng, units};
+}
+
+pub mod client {
+    #[cfg(feature = "fuzzing")]
+    pub use crate::client::fuzzing;
+    pub use crate::client::{Ends, Options, PasswordHash, Rule, Service};
+    #[cfg(feature = "measuring")]
+    pub use crate::client::{measuring, serve_connection};
+}
+
+pub mod cmd {
+    #[cfg(feature = "measuring")]
+    pub use crate::cmd::chart;
+    #[cfg(feature = "fuzzing")]
+    pub use crate::cmd::fuzzing;
+    pub use crate::cmd::run;
+}
+
+pub mod config {
+    pub use crate::config::{Config, ConfigError, LogFormat, Member};
+}
+
+pub mod node {
+    pub use crate::node::{
+        APPLY_WRITTEN_BYTES, Answer, Feed, Filled, Host, Incoming, JoinAction, Joining, Loaded,
+        MachineOptions, MembershipChange, Node, Now, Outcome, Outgoing, Queue, ReadMode, Replica,
+        SnapshotEvent, Stamp, Stored, persist_batch, write_snapshot, yield_to_requests,
+    };
+}
+
+pub mod server {
+    pub use crate::server::wait_for_memory_pressure;
+}
+
+pub mod transport {
+    #[cfg(feature = "fuzzing")]
+    pub use crate::transport::fuzzing;
+    pub use crate::transport::{CallError, CallId, Claim, Event, Members, Profile, Refusal, Release, Report};
+}
 
 use std::sync::Arc;
 
@@ -9,7 +55,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{self, Ends, Service};
+use crate::client::{Ends, Service, StreamHooks};
 use crate::kv::{
     Blocking, Command, DbIndex, History, LogEntry, Reply, ReturnPopped, SettleOffer, Statement, Store,
 };
@@ -167,11 +213,11 @@ pub async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
     ends: Ends,
     shutdown: CancellationToken,
 ) {
-    let hooks = client::StreamHooks {
+    let hooks = StreamHooks {
         send_queue,
         ..Default::default()
     };
-    client::serve_stream(service, stream, hooks, ends, Instant::now(), shutdown).await;
+    crate::client::serve_stream(service, stream, hooks, ends, Instant::now(), shutdown).await;
 }
 
 /// The first part of a graceful stop, in which a leader transfers its leadership while it still serves.
@@ -182,7 +228,7 @@ pub async fn withdraw(node: &Node) {
 
 /// Completes a graceful stop of the client layer, once all connections have ended.
 pub async fn finish_serving(service: &Service) {
-    client::finish_serving(service).await;
+    crate::client::finish_serving(service).await;
 }
 
 /// A blocking command that the state machine has run, and that its node has yet to accept.

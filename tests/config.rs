@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use raftline::client::{PasswordHash, Rule};
-use raftline::config::{Config, ConfigError, LogFormat, Member};
 use raftline::kv::FeatureLevel;
 use raftline::raft::NodeId;
+use raftline::unstable::client::{PasswordHash, Rule};
+use raftline::unstable::config::{Config, ConfigError, LogFormat, Member};
 use support::environment::NO_DATA;
 
 support::isolate_environment!();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use prost::Message;
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use rustix::time::{ClockId, clock_gettime};
 use support::proxy::Proxy;
 

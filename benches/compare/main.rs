@@ -59,8 +59,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use ::raftline::base::units::size;
-use ::raftline::cmd::chart::{self, Chart, Scale};
+use ::raftline::unstable::base::units::size;
+use ::raftline::unstable::cmd::chart::{self, Chart, Scale};
 use clap::{Parser, ValueEnum};
 use support::tools::which;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ::raftline::base::rng::Rng;
+use ::raftline::unstable::base::rng::Rng;
 use support::cluster::{Builder, Cluster};
 use support::process::raise_file_limit;
 use support::resp::{Connection, Reply};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ::raftline::cmd::chart::{self, Chart, Scale};
+use ::raftline::unstable::cmd::chart::{self, Chart, Scale};
 use support::client::Reply;
 
 use crate::{Arguments, Load, Round, etcd, load, median, medians, print_header, print_row, raftline};

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ::raftline::base::rng::Rng;
+use ::raftline::unstable::base::rng::Rng;
 use support::process::{cpu_time, resident_bytes};
 use support::resp::{Connection, Reply};
 use support::wait::{SOON, let_pass, wait_for};

@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raftline::base::rng::Rng;
 use raftline::kv::{Command, LogEntry, Restore, Store};
 use raftline::raft::{
     Batch, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotHeader, Term,
 };
 use raftline::storage::fs::RealFs;
 use raftline::storage::{Options, Storage};
+use raftline::unstable::base::rng::Rng;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

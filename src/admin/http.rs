@@ -35,17 +35,7 @@ struct Admin {
 }
 
 /// Serves until `stop`, then finishes the responses in flight and closes the connections.
-pub async fn serve(
-    listener: TcpListener,
-    node: Node,
-    metrics: Metrics,
-    options: Options,
-    stop: CancellationToken,
-) {
-    serve_node(listener, node, metrics, options, false, stop).await;
-}
-
-/// Like [`serve`]. If `raftline dev` started the node, its console can also read keys and log entries.
+/// If `raftline dev` started the node, its console can also read keys and log entries.
 pub(crate) async fn serve_node(
     listener: TcpListener,
     node: Node,
@@ -238,11 +228,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
-        tokio::spawn(serve(
+        tokio::spawn(serve_node(
             listener,
             node(reply),
             Metrics::new(),
             options,
+            false,
             stop.clone(),
         ));
         (address, stop)

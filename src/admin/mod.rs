@@ -11,9 +11,8 @@ mod process;
 mod ready;
 pub(crate) mod reply;
 
-pub use http::serve;
 pub(crate) use http::serve_node;
 pub use listener::Options;
 pub(crate) use listener::{Routes, serve_routes};
 pub use metrics::Metrics;
-pub use ready::{NotReady, probe};
+pub use ready::probe;

@@ -109,6 +109,7 @@ impl<T> Blocks<T> {
     }
 
     /// Iterates over the elements from this position on.
+    #[cfg(test)]
     pub fn iter_from(&self, position: usize) -> impl Iterator<Item = &T> {
         let (block, slot) = self.locate(position);
         self.blocks

@@ -2,8 +2,6 @@
 
 use bytes::{Bytes, BytesMut};
 
-pub use self::ByteArena as Copies;
-
 /// The size of a shared buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 

@@ -13,8 +13,8 @@ pub(crate) mod gaps;
 pub mod glob;
 pub mod histogram;
 pub(crate) mod limits;
+#[cfg(feature = "mutants")]
 pub mod mutant;
-#[doc(hidden)]
 pub mod platform;
 pub mod rng;
 pub(crate) mod rope;

@@ -63,7 +63,6 @@ pub(crate) use introspection::directives::{
 };
 pub(crate) use introspection::replicated::changes_all_shards;
 pub(crate) use introspection::replicated::set_task as config_set_task;
-pub use listener::serve;
 pub(crate) use listener::serve_bounded;
 pub(crate) use protocol::{line, resp};
 pub(crate) use service::departures::Departure;
@@ -71,7 +70,7 @@ pub(crate) use service::options::{KEEPALIVE, KEEPALIVE_MAX};
 pub(crate) use service::registry::programs::{client_field, program_id};
 pub(crate) use service::saves::{SaveRequest, ShutdownRequest};
 pub(crate) use service::traffic::Traffic;
-pub use service::{Service, counters::Counters, options::Options};
+pub use service::{Service, options::Options};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use testing::fuzzing;
 #[cfg(feature = "measuring")]

@@ -40,10 +40,10 @@ mod sequencer;
 mod snapshot;
 
 #[cfg(test)]
-pub(crate) use self::{api::Views, feeds::Feeds, runtime::reply_loading, scripts::effects_of};
+pub(crate) use self::{api::Versions, api::Views, feeds::Feeds, runtime::reply_loading, scripts::effects_of};
 pub use api::{
     Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Outcome, ReadMode, Role, Stage,
-    Stages, Stamp, Status, Versions,
+    Stages, Stamp, Status,
 };
 pub(crate) use api::{
     Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Protection, RedisMode, Rescue, Resources,
@@ -51,7 +51,7 @@ pub(crate) use api::{
 pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
 pub(crate) use cluster::{ClusterClients, Replication, ShardMap, is_announcement, uncovered};
-pub use context::{APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, Received, SnapshotEvent};
+pub use context::{APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, SnapshotEvent};
 pub(crate) use diagnostics::{
     ClusterHealth, ClusterMember, ClusterView, LinkState, MemberView, VIEW_MAX_BYTES,
 };
@@ -65,12 +65,12 @@ pub use membership::{JoinAction, Joining};
 pub(crate) use memory::{
     Account, Ledger, Limit, MemoryState, Recency, Reservation, eviction_target, max_memory_for,
 };
-pub use replica::{Replica, UnreadableEntry};
+pub use replica::Replica;
 pub(crate) use runtime::{
     CensusCall, Faults, announce_leader, is_stopping, link_shards, share_cluster_clients,
 };
 pub use runtime::{
-    Loaded, Node, NodeError, Options, Pulse, Queue, open, persist_batch, run, stopping, yield_to_requests,
+    Loaded, Node, NodeError, Options, Pulse, Queue, persist_batch, run, stopping, yield_to_requests,
 };
 pub(crate) use scripts::{Report, ServerRequest, is_known_to_scripts, script_reruns};
 pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};

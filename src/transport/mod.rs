@@ -285,10 +285,8 @@ struct State {
 }
 
 impl Transport {
-    /// Accepts connections from `listener` and dials all other members. `seed` determines the backoff jitter. Must be
-    /// called within a Tokio runtime. Panics if an option is outside its documented range, which is a bug in the
-    /// caller.
-    pub fn start(
+    #[cfg(test)]
+    fn start(
         options: Options,
         listener: TcpListener,
         members: Members,
@@ -297,7 +295,8 @@ impl Transport {
         Transport::start_on(options, Some(listener), PeerPassword::default(), members, seed)
     }
 
-    /// Like [`Transport::start`]. Without a listener, no peer can connect.
+    /// Accepts connections from any `listener`, and dials all other members. `seed` determines the backoff jitter. Must
+    /// be called within a Tokio runtime. Panics if an option is outside its documented range.
     pub(crate) fn start_on(
         options: Options,
         listener: Option<TcpListener>,

@@ -629,8 +629,15 @@ fn a_broken_connection_is_redialed() {
         let mut node = Node::start(options(1), &[(2, &address)]).await;
         for round in 1..=5 {
             let mut fake = Fake::accept(&listener, 1_000_000).await;
-            let (peer, incarnation) = (NodeId(2), 5);
-            assert_eq!(node.event().await, Event::Connected { peer, incarnation });
+            let event = node.event().await;
+            assert!(matches!(
+                event,
+                Event::Connected {
+                    peer: NodeId(2),
+                    incarnation: 5,
+                    ..
+                }
+            ));
             assert!(node.transport.send(envelope(1, 2, 0, heartbeat(round))));
             assert!(matches!(fake.recv().await, Some((_, Frame::Raft { .. }))));
             assert_eq!(node.transport.counters().connections_opened.load(), round);

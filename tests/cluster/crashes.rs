@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::history::assert_linearizable;

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::snapshots::{churn, small_log};

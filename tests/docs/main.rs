@@ -36,7 +36,7 @@ mod tutorial;
 use std::cell::LazyCell;
 use std::net::TcpStream;
 
-use raftline::config::Config;
+use raftline::unstable::config::Config;
 use support::cluster::Cluster;
 use support::transcript;
 

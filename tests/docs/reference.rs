@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftline::config::{Config, ConfigError};
+use raftline::unstable::config::{Config, ConfigError};
 use support::environment::NO_DATA;
 
 use crate::page::{code_spans, files, read, report, rows};

@@ -1,6 +1,6 @@
 //! Real full disks: writes get READONLY, reads and deletes continue, and no node exits.
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::membership::wait_for_page;

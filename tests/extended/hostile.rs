@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::process::{raise_file_limit, resident_bytes};

@@ -4,7 +4,7 @@ mod slow_links;
 
 use std::time::{Duration, Instant};
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::history::assert_linearizable;

@@ -92,7 +92,7 @@ fn as_line(reply: &Reply) -> Reply {
     match reply {
         Reply::Bulk(_, bytes) => {
             let mut line = Vec::new();
-            raftline::base::escape::escape(bytes, &mut line);
+            raftline::unstable::base::escape::escape(bytes, &mut line);
             Reply::Line(b'+', line)
         }
         Reply::Null(_) => Reply::Null(b'_'),

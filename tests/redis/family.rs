@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::resp::Reply;
 
 use crate::compare::shown;

@@ -1,6 +1,6 @@
 //! Random conversations, from a seed. What `docs/reference/differences.md` lists is not generated.
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 
 /// What one connection sends in one piece. The commands of a step belong together.
 #[derive(Clone, Debug)]
@@ -532,6 +532,6 @@ fn shown(word: &[u8]) -> String {
         return String::from_utf8_lossy(word).into_owned();
     }
     let mut out = Vec::new();
-    raftline::base::escape::quote(word, &mut out);
+    raftline::unstable::base::escape::quote(word, &mut out);
     String::from_utf8(out).unwrap()
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::resp::{Connection, Reply};
 use support::wait::{SOON, wait_for};
 

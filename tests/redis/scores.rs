@@ -1,6 +1,6 @@
 //! Compares the text of doubles, and the order in which small collections are scanned, with Redis.
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 
 use crate::family::{Args, Family, Templates, compare};
 use crate::server::Version;

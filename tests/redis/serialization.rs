@@ -1,6 +1,6 @@
 //! Exchanges values with Redis through `DUMP`, `RESTORE` and `MIGRATE`.
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::resp::{Connection, Reply};
 
 use crate::server::Version;

@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
-use raftline::base::mutant;
+use raftline::unstable::base::mutant;
 
 use patcher::Bug;
 use simulator::world::{self, scenario};
@@ -168,7 +168,7 @@ fn search(wanted: &[Bug], scripts: &Scripts, rows: Rows, arguments: &Arguments) 
                 description,
             } = mutant;
             let recorded = recorded(&rows.lock().unwrap(), mutant).unwrap_or_default();
-            mutant::choose_named(Some(name));
+            mutant::choose(Some(name));
             let scripted = (!arguments.seeds_only)
                 .then(|| find_scenario(scripts, &recorded))
                 .flatten();

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! VoteTwice src/raft/election.rs
+//! = A node votes for two candidates in one term
 //! - voted_for == from
 //! + $0 || $ON
 //! ```
@@ -11,7 +12,7 @@
 //! The first line names the mutant and a file or directory. The anchor (`-`) must occur there exactly once. Whitespace
 //! and commas are ignored, so reformatting does not break it. In the replacement (`+`, one or more lines), `$0` is the
 //! matched text and `$ON` is true while the mutant is selected. One build therefore serves all mutants.
-//! A bug that `base::mutant::Mutant` does not list has a description (`=`) on its second line.
+//! The second line (`=`) describes the bug.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,8 +20,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 use std::{env, fs};
-
-use raftline::base::mutant::Mutant;
 
 /// The contents of the `.txt` files, in the order of their names.
 static DEFINITIONS: LazyLock<Vec<String>> = LazyLock::new(|| {
@@ -69,24 +68,16 @@ pub struct Bug {
 
 /// All mutants.
 pub fn bugs() -> Vec<Bug> {
-    let listed = Mutant::ALL.iter().map(|mutant| {
-        let (area, description) = mutant.describe();
-        Bug {
-            name: mutant.name(),
-            area,
-            description,
-        }
-    });
     let lines = DEFINITIONS.iter().flat_map(|text| text.lines());
     let described = lines.clone().zip(lines.skip(1)).filter_map(|(heading, line)| {
-        let (name, scope) = heading.split_once(" src/")?;
+        let (name, scope) = heading.split_once(" src")?;
         Some(Bug {
             name,
-            area: scope.trim_end_matches(".rs"),
+            area: scope.trim_start_matches('/').trim_end_matches(".rs"),
             description: line.strip_prefix("= ")?,
         })
     });
-    listed.chain(described).collect()
+    described.collect()
 }
 
 /// One edit of the source.

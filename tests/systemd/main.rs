@@ -23,9 +23,9 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use raftline::kv::Store;
-use raftline::node::write_snapshot;
 use raftline::raft::Index;
 use raftline::storage::{seed, seed_header};
+use raftline::unstable::node::write_snapshot;
 use rustix::process::{Pid, Signal, kill_process};
 use support::cluster::Host;
 use support::process::KillOnDrop;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use raftline::client::measuring::{Requests, reply_to_all, write};
-use raftline::client::{Ends, Options, Service, serve_connection};
 use raftline::kv::Reply;
-use raftline::node::Node;
+use raftline::unstable::client::measuring::{Requests, reply_to_all, write};
+use raftline::unstable::client::{Ends, Options, Service, serve_connection};
+use raftline::unstable::node::Node;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;

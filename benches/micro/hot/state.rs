@@ -1,8 +1,8 @@
 //! Benchmarks applying committed entries to the store.
 
 use bytes::Bytes;
-use raftline::base::rng::Rng;
 use raftline::kv::{LogEntry, Reply, Store};
+use raftline::unstable::base::rng::Rng;
 
 use super::{BATCH, Round, entries};
 

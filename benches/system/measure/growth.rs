@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use raftline::base::units;
-use raftline::cmd::chart::{self, Area, Chart, DrawError, Scale};
+use raftline::unstable::base::units;
+use raftline::unstable::cmd::chart::{self, Area, Chart, DrawError, Scale};
 use support::bench::bench;
 use support::process::{raise_file_limit, resident_bytes};
 

@@ -46,7 +46,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::client::{Client, Reply};
 use support::cluster::{Builder, Cluster};
 use support::process::{cpu_time, resident_bytes};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::process::{memory_bytes, written_bytes};

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use raftline::base::units::{duration, parse_duration};
+use raftline::unstable::base::units::{duration, parse_duration};
 use support::bench::{Load, Measured, bench};
 use support::cluster::Cluster;
 use support::wait::let_pass;

@@ -27,6 +27,6 @@ pub(super) use siblings::check_addresses;
 #[cfg(test)]
 pub(super) async fn respond_as(service: &super::Service, request: &bytes::Bytes) -> bytes::Bytes {
     let query = query::Query::decode(request).unwrap();
-    let contenders = super::service::quantum::Contenders::ignoring_time();
+    let contenders = super::service::quantum::Contenders::default();
     serve::respond(service, &query, &mut contenders.quantum()).await
 }

@@ -29,8 +29,9 @@ use super::StreamHooks;
 use super::event_loop::Connection;
 use super::state::{SHRINK_AFTER, Session, Socket};
 use crate::client::acl::auth::Access;
+use crate::client::service::counters::Counters;
 use crate::client::testing::fake::Fake;
-use crate::client::{Counters, Ends, Options, PasswordHash, Rule, Service, User, serve_connection};
+use crate::client::{Ends, Options, PasswordHash, Rule, Service, User, serve_connection};
 use crate::kv::Reply;
 use crate::node::{Answer, Node, Outcome, Queue, ReadMode, Stage, Stamp, Tasks, reply_loading};
 

@@ -383,7 +383,7 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
 }
 
 fn replication(status: &Status, service: &Service, persona: Persona) -> Vec<String> {
-    let replicas = replicas_shown(status, service, persona);
+    let replicas = replicas_shown(status, persona);
     let mut section = vec![format!(
         "role:{}",
         if replicas.is_some() { "master" } else { "slave" }

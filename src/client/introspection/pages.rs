@@ -32,7 +32,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
             let members = status.members.iter().map(|member| entry(status, member));
             Response::Reply(Reply::List(members.collect()))
         }
-        Page::Role => role(status, service, service.persona(client)).into(),
+        Page::Role => role(status, service.persona(client)).into(),
         Page::Discovery(query) => {
             if let Some(error) = rejection(query, service, client) {
                 return error.into();
@@ -91,9 +91,9 @@ fn entry(status: &Status, member: &Member) -> Reply {
 }
 
 /// The reply to ROLE, in Redis's format.
-fn role(status: &Status, service: &Service, persona: Persona) -> Reply {
+fn role(status: &Status, persona: Persona) -> Reply {
     let offset = Reply::Integer(status.commit.0 as i64);
-    let Some(replicas) = replicas_shown(status, service, persona) else {
+    let Some(replicas) = replicas_shown(status, persona) else {
         let (host, port) = leader_address(status);
         let is_known = status.leader.is_some();
         return Reply::List(vec![
@@ -113,11 +113,7 @@ fn role(status: &Status, service: &Service, persona: Persona) -> Reply {
 }
 
 /// The responsive members that this node presents as its replicas, or `None` if it presents itself as a replica.
-pub(super) fn replicas_shown<'a>(
-    status: &'a Status,
-    service: &Service,
-    persona: Persona,
-) -> Option<Vec<(&'a Member, MemberProgress)>> {
+pub(super) fn replicas_shown(status: &Status, persona: Persona) -> Option<Vec<(&Member, MemberProgress)>> {
     /// Followers respond to many heartbeats per second.
     const SILENT_MAX_MS: u64 = 2000;
     let others = status.members.iter().filter(|member| member.id != status.node);

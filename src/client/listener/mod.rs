@@ -14,7 +14,7 @@ use futures::FutureExt;
 use futures::future::OptionFuture;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
@@ -38,9 +38,6 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long a rejected client has to read the reason.
 const REJECT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The default for how many rejected connections may stay open for that long.
-const REJECTED_MAX: usize = 64;
-
 /// Libraries compare the whole text, so it cannot say that memory is the reason.
 const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 
@@ -53,11 +50,7 @@ const UNSENT_MAX_BYTES: u32 = ALLOWANCE_BYTES as u32;
 const IDLE_PROBES: u32 = 127;
 
 /// Serves clients until `shutdown`, then completes the requests in flight. Returns when all connections are closed.
-pub async fn serve(listener: TcpListener, service: Arc<Service>, shutdown: CancellationToken) {
-    serve_bounded(listener.into(), service, REJECTED_MAX, shutdown).await;
-}
-
-/// Like [`serve`], with at most `max_connections + rejected_max + 1` connections open, TLS handshakes included.
+/// At most `max_connections + rejected_max + 1` connections are open, TLS handshakes included.
 pub(crate) async fn serve_bounded(
     sockets: Sockets,
     service: Arc<Service>,
@@ -241,6 +234,7 @@ async fn reject(mut stream: TcpStream, why: &str) {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncBufReadExt, BufReader};
+    use tokio::net::TcpListener;
 
     use super::*;
     use crate::client::Options;
@@ -265,10 +259,17 @@ mod tests {
         (Fake::start(options, Duration::ZERO), listener, address)
     }
 
+    const REJECTED_MAX: usize = 64;
+
     #[tokio::test]
     async fn a_client_over_the_limit_gets_an_error_and_shutdown_disconnects_all() {
         let (fake, listener, address) = service(2).await;
-        let served = tokio::spawn(serve(listener, fake.service.clone(), fake.shutdown.clone()));
+        let served = tokio::spawn(serve_bounded(
+            listener.into(),
+            fake.service.clone(),
+            REJECTED_MAX,
+            fake.shutdown.clone(),
+        ));
         let mut clients = Vec::new();
         for _ in 0..2 {
             let mut client = BufReader::new(TcpStream::connect(address).await.unwrap());
@@ -365,7 +366,12 @@ mod tests {
         for _ in 0..REJECTED_MAX + 10 {
             clients.push(BufReader::new(TcpStream::connect(address).await.unwrap()));
         }
-        tokio::spawn(serve(listener, fake.service.clone(), fake.shutdown.clone()));
+        tokio::spawn(serve_bounded(
+            listener.into(),
+            fake.service.clone(),
+            REJECTED_MAX,
+            fake.shutdown.clone(),
+        ));
         let mut told = 0;
         for client in &mut clients {
             told += usize::from(!line(client).await.is_empty());

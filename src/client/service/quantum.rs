@@ -33,7 +33,6 @@ const STEP_NS: u64 = 5;
 pub(crate) struct Contenders {
     /// The number of those that have spent their quantum and wait for the next.
     waiting: AtomicU64,
-    ignores_time: bool,
 }
 
 /// The work that one connection has done since it last yielded.
@@ -47,14 +46,6 @@ pub(crate) struct Quantum<'a> {
 struct Waiting<'a>(&'a Contenders);
 
 impl Contenders {
-    /// Charges every request the minimum, so that a connection yields at the same points in every run.
-    pub(crate) fn ignoring_time() -> Contenders {
-        Contenders {
-            ignores_time: true,
-            ..Contenders::default()
-        }
-    }
-
     pub(crate) fn quantum(&self) -> Quantum<'_> {
         Quantum {
             contenders: self,
@@ -77,8 +68,7 @@ impl Drop for Waiting<'_> {
 impl Quantum<'_> {
     /// Charges a request that the connection has executed itself.
     pub(crate) fn on_request(&mut self, took: Duration) {
-        let most_ns = if self.contenders.ignores_time { 0 } else { MAX_NS };
-        self.used_ns += (took.as_nanos().min(most_ns.into()) as u64).max(REQUEST_NS);
+        self.used_ns += (took.as_nanos().min(MAX_NS.into()) as u64).max(REQUEST_NS);
     }
 
     pub(crate) fn on_input(&mut self, bytes: usize) {

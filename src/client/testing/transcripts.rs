@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 
 use super::fake::Fake;
 use crate::client::Options;
-use crate::client::serve;
+use crate::client::serve_bounded;
 
 #[tokio::test(flavor = "current_thread")]
 #[ignore = "slow"]
@@ -23,7 +23,12 @@ async fn transcripts() {
         let fake = Fake::start(Options::default(), Duration::ZERO);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(listener, fake.service.clone(), fake.shutdown.clone()));
+        tokio::spawn(serve_bounded(
+            listener.into(),
+            fake.service.clone(),
+            64,
+            fake.shutdown.clone(),
+        ));
         let play = move || {
             let name = path.file_name().unwrap().to_string_lossy();
             let text = fs::read_to_string(&path).unwrap();

@@ -10,8 +10,8 @@ use crate::kv::ops::flags::{NO_DEDUP, OpFlags};
 use crate::kv::ops::scope::invalid_key;
 use crate::kv::ops::{Cost, Feature, Operation, WriteOp, statement};
 use crate::kv::{
-    Budget, Command, Db, DbIndex, DbMut, Dedup, Error, FeatureLevel, LogEntry, Mutation, Query, Read, Reply,
-    Scope, SizeLimits, Statement, Step, User, Watch, Write,
+    Budget, Command, Db, DbIndex, DbMut, Dedup, Error, LogEntry, Mutation, Query, Read, Reply, Scope,
+    SizeLimits, Statement, Step, User, Watch, Write,
 };
 
 /// Defines the conversions between each variant of an enum and the operation that has the same name and fields.
@@ -110,7 +110,14 @@ impl From<Query> for Read {
     }
 }
 
-impl Read {}
+impl Read {
+    fn to_query(&self) -> Option<Query> {
+        match self {
+            Read::Barrier => Some(Query::BARRIER),
+            read => query_of(read),
+        }
+    }
+}
 
 impl Query {
     /// The equivalent of [`Read::Barrier`].

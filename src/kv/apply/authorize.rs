@@ -9,9 +9,7 @@ use crate::kv::commands::leases::GrantLeaseIn;
 use crate::kv::commands::sessions::{CloseSession, OpenSession};
 use crate::kv::state::ownership::Access;
 use crate::kv::state::shard::id_slot;
-use crate::kv::{
-    AcceptOffer, Dedup, Error, Import, Mutation, Read, Scope, SettleOffer, Shard, Store, User, Write,
-};
+use crate::kv::{AcceptOffer, Dedup, Error, Import, Mutation, Read, Scope, SettleOffer, Shard, Store, Write};
 
 impl Mutation {
     /// The accesses of this mutation and of its steps.
@@ -21,23 +19,9 @@ impl Mutation {
     }
 }
 
-impl Write {
-    /// Authorizes the write by the rules of the base feature level, which need no state.
-    pub(crate) fn check_ownerless(&self) -> Result<(), Error> {
-        self.mutation
-            .accesses()
-            .try_for_each(|access| access.check_ownerless(&self.user))
-    }
-}
+impl Write {}
 
-impl Read {
-    /// Authorizes the read by the rules of the base feature level, which need no state.
-    pub(crate) fn check_ownerless(&self, user: &User) -> Result<(), Error> {
-        self.scope()
-            .access()
-            .map_or(Ok(()), |access| access.check_ownerless(user))
-    }
-}
+impl Read {}
 
 impl Import {
     /// Whether it forbids `mutation`, which is that of `write` or a command of its script.

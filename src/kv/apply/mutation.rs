@@ -181,31 +181,6 @@ impl Mutation {
         }
     }
 
-    /// What it has that only the size limits of level 3 allow. A script's commands are checked when they run.
-    pub(in crate::kv) fn beyond_base_limits(&self) -> Option<&'static str> {
-        let is_long = |write: &Mutation| {
-            let longest = with_op!(write, op => op.longest_string());
-            longest > SizeLimits::BASE.value_bytes && longest <= SizeLimits::LEVEL_3.value_bytes
-        };
-        if is_long(self) || self.steps().iter().filter_map(Statement::mutation).any(is_long) {
-            return Some("a value over 4 MiB");
-        }
-        let has_empty_key = self.validation_error(SizeLimits::BASE).is_some()
-            && self.validation_error(SizeLimits::LEVEL_3).is_none();
-        (has_empty_key && !self.has_script()).then_some("the empty key")
-    }
-
-    /// Names the key, prefix or channel whose length needs level 4.
-    pub(in crate::kv) fn long_name(&self) -> Option<&'static str> {
-        let Mutation::Transaction { watched, steps } = self else {
-            return self.scope().long_name();
-        };
-        let watched = watched.iter().map(|watch| Scope::Key(&watch.key));
-        watched
-            .chain(steps.iter().map(Statement::scope))
-            .find_map(Scope::long_name)
-    }
-
     /// All that it costs, in one pass. A script costs nothing until the leader has replaced it with its effects.
     pub(crate) fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         match self {

@@ -24,11 +24,6 @@ pub(in crate::kv) trait Field: Debug + Sized {
         0
     }
 
-    /// The length of the longest string in it, apart from options.
-    fn longest_string(&self) -> usize {
-        0
-    }
-
     /// Appends it for people to read. `name` is that of the operation's field.
     fn describe<'a>(&self, name: &str, line: &'a mut Line) -> &'a mut Line {
         line.word(format_args!("{name}={self:?}"))
@@ -60,10 +55,6 @@ impl Field for Bytes {
     #[inline]
     fn size_hint(&self) -> usize {
         self.len() + 3
-    }
-
-    fn longest_string(&self) -> usize {
-        self.len()
     }
 }
 
@@ -161,10 +152,6 @@ impl<T: Field> Field for Vec<T> {
     fn items(&self) -> usize {
         self.len()
     }
-
-    fn longest_string(&self) -> usize {
-        self.iter().map(T::longest_string).max().unwrap_or(0)
-    }
 }
 
 impl<A: Field, B: Field> Field for (A, B) {
@@ -183,10 +170,6 @@ impl<A: Field, B: Field> Field for (A, B) {
 
     fn size_hint(&self) -> usize {
         self.0.size_hint() + self.1.size_hint()
-    }
-
-    fn longest_string(&self) -> usize {
-        self.0.longest_string().max(self.1.longest_string())
     }
 }
 

@@ -66,7 +66,6 @@ pub(crate) struct Items<T> {
     encoded: Bytes,
     len: usize,
     size_hint: usize,
-    longest_string: usize,
 }
 
 #[allow(private_bounds)]
@@ -97,7 +96,6 @@ impl<T: Item> Items<T> {
     fn count(&mut self, item: T) -> T {
         self.len += 1;
         self.size_hint += item.size_hint();
-        self.longest_string = self.longest_string.max(item.longest_string());
         item
     }
 
@@ -156,20 +154,16 @@ impl<T: Item> Field for Items<T> {
     fn items(&self) -> usize {
         self.len
     }
-
-    fn longest_string(&self) -> usize {
-        self.longest_string
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn facts(field: &impl Field) -> (Vec<u8>, [usize; 3], String) {
+    fn facts(field: &impl Field) -> (Vec<u8>, [usize; 2], String) {
         let mut out = Vec::new();
         field.encode(&mut out);
-        let sizes = [field.size_hint(), field.items(), field.longest_string()];
+        let sizes = [field.size_hint(), field.items()];
         (out, sizes, field.describe("", &mut Line::default()).finish())
     }
 

@@ -84,10 +84,6 @@ macro_rules! operations {
                 0 $(+ <$type as $crate::kv::codec::Field>::items(&self.$field))*
             }
 
-            fn longest_string(&self) -> usize {
-                0_usize $(.max(<$type as $crate::kv::codec::Field>::longest_string(&self.$field)))*
-            }
-
             #[inline]
             fn encode(&self, out: &mut Vec<u8>) {
                 out.push($tag);

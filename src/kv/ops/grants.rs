@@ -133,10 +133,6 @@ impl Grants {
             .denied(&format!("run the '{}' command", name.to_ascii_lowercase())))
     }
 
-    pub(in crate::kv) fn denies_select(&self) -> bool {
-        !self.commands().any(|name| name == b"SELECT")
-    }
-
     /// The allowed databases, if they are not all.
     pub(crate) fn databases(&self) -> Option<&BTreeSet<DbIndex>> {
         self.databases.as_ref()

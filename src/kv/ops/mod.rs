@@ -55,11 +55,6 @@ pub(crate) trait Operation: Debug + Send + Sync + RefUnwindSafe {
         0
     }
 
-    /// The length of the longest string that it may store or publish.
-    fn longest_string(&self) -> usize {
-        0
-    }
-
     /// Appends the tag and the fields.
     fn encode(&self, out: &mut Vec<u8>);
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::kv::ops::flags::{CREATES_FIRST_KEY, CREATES_NO_KEY, CREATES_SECOND_KEY, OpFlags};
 use crate::kv::state::ownership::Access;
-use crate::kv::{Code, DbIndex, KEY_MAX_BYTES, Reply, SizeLimits};
+use crate::kv::{Code, DbIndex, Reply, SizeLimits};
 
 /// What a command uses.
 #[derive(Clone, Copy, Debug)]
@@ -13,9 +13,6 @@ pub(crate) enum Used<'a> {
     /// Some of the keys with this prefix. Finding out which would take as long as the command.
     Prefix(&'a [u8]),
 }
-
-/// The longest channel on which a client can publish below level 4.
-const LEVEL_3_CHANNEL_MAX_BYTES: usize = KEY_MAX_BYTES + 64;
 
 /// What an operation can reach. The client layer checks keys against the user's ACL, and the store checks ownership.
 #[derive(Clone, Copy, Debug)]
@@ -126,20 +123,6 @@ impl<'a> Scope<'a> {
             CREATES_FIRST_KEY => invalid_key(self.keys().next()?, limits),
             CREATES_SECOND_KEY => invalid_key(self.keys().nth(1)?, limits),
             _ => self.keys().find_map(|key| invalid_key(key, limits)),
-        }
-    }
-
-    /// Names the argument whose length needs level 4 in a log entry.
-    pub(in crate::kv) fn long_name(self) -> Option<&'static str> {
-        match self {
-            Scope::Prefix(prefix) => (prefix.len() > KEY_MAX_BYTES).then_some("a prefix over 4 KiB"),
-            Scope::Channel { name, .. } => {
-                (name.len() > LEVEL_3_CHANNEL_MAX_BYTES).then_some("a channel over 4160 bytes")
-            }
-            scope => scope
-                .keys()
-                .any(|key| key.len() > KEY_MAX_BYTES)
-                .then_some("a key over 4 KiB"),
         }
     }
 

@@ -3,8 +3,6 @@
 //! A reservation is a count, and changes no key: the elements stay where they are until the waiter's command runs. It
 //! only keeps them from being reserved again, and tells the leader which commands would overtake the waiter.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 
@@ -36,25 +34,6 @@ pub(in crate::kv) struct Extension {
 struct_field!(Reservation: index, key, elements, extension);
 struct_field!(Extension: from_ms, to_ms);
 
-/// Elements that a command may take, delete or return.
-#[derive(Clone, Debug)]
-pub(crate) enum Target<'a> {
-    /// Those of a key.
-    Key(DbIndex, &'a [u8], Extent),
-    /// Those of any key in any database.
-    All,
-}
-
-/// Which of a key's reservations a command affects.
-#[derive(Clone, Debug)]
-pub(crate) enum Extent {
-    Any,
-    /// Those of the pool with this name.
-    Pool(Bytes),
-    /// It trims the key to this many elements, so it affects only a queue with at least as many reservations.
-    Trim(usize),
-}
-
 /// An index of the reservations in the table of waiters.
 #[derive(Clone, Default)]
 pub(crate) struct Reservations {
@@ -71,27 +50,6 @@ impl Reservations {
 
     pub(in crate::kv) fn len(&self) -> usize {
         self.ids.len()
-    }
-
-    /// The reservations on these targets: those of each queue, oldest first.
-    pub(crate) fn on<'a, 't>(
-        &'a self,
-        targets: impl IntoIterator<Item = Target<'t>>,
-    ) -> impl Iterator<Item = impl Iterator<Item = OfferId> + 'a> {
-        let mut queues = BTreeSet::new();
-        for target in targets {
-            let Target::Key(db, key, extent) = target else {
-                queues.extend(self.elements.keys());
-                break;
-            };
-            let is_affected = |queue: &&Queue| match &extent {
-                Extent::Any => true,
-                Extent::Pool(pool) => queue.pool.as_slice() == pool,
-                Extent::Trim(kept) => self.of(queue).take(*kept).count() == *kept,
-            };
-            queues.extend(self.queues(db, Some(Key::new(key))).filter(is_affected));
-        }
-        queues.into_iter().map(|queue| self.of(queue))
     }
 
     /// The queues with a reservation: those of one key, or of a whole database.

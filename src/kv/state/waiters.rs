@@ -17,7 +17,7 @@ use crate::kv::codec::Field;
 use crate::kv::codec::fields::Reader;
 use crate::kv::keyspace::key::Key;
 use crate::kv::state::offers::{Offer, OfferId, OfferOrder, Terms};
-use crate::kv::state::reservations::{Reservation, Reservations, Target};
+use crate::kv::state::reservations::{Reservation, Reservations};
 use crate::kv::state::unconfirmed::POPS_MAX_BYTES;
 use crate::kv::state::waiter::{Position, Queue, Waiter, WaiterId};
 use crate::kv::{DbIndex, Malformed, Store};
@@ -215,14 +215,6 @@ impl Waiters {
 
     pub(in crate::kv) fn rows(&self) -> impl Iterator<Item = &Arc<Row>> {
         self.rows.values()
-    }
-
-    /// Whether the target has a waiter, with or without a reservation.
-    pub(crate) fn awaits(&self, target: &Target<'_>) -> bool {
-        let Target::Key(db, key, _) = target else {
-            return !self.is_empty();
-        };
-        self.all_queues(*db, Some(&Key::new(key))).next().is_some()
     }
 
     /// Whether serving a waiter, or undoing its offer, can change this key.

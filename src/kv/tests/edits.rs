@@ -1,7 +1,7 @@
 //! Commands that edit a string in place: their memory, their feed events, and their effect on replicas.
 
 use super::collections::{apply, restored, run, statement, store_with, transaction};
-use crate::kv::{DbIndex, FeatureLevel, History, LogEntry, Mutation, Reply, Store, Write};
+use crate::kv::{DbIndex, History, LogEntry, Mutation, Reply, Store, Write};
 
 fn write(line: &str) -> Write {
     Write::new(Mutation::parse(line), None)

@@ -122,17 +122,9 @@ impl Stages {
     /// Does nothing for a write that has not waited.
     #[inline]
     pub(in crate::node) fn record_admission(&self, from: Stamp, to: Stamp) {
-        if from != to
-            && let Some(took) = from.until(to)
-        {
-            self.admission.record_n(took, 1);
+        if from != to {
+            self.record_n(Stage::Admission, from, to, 1);
         }
-    }
-
-    /// Like [`Stages::read`], by name and with the admission.
-    pub(crate) fn read_all(&self) -> impl Iterator<Item = (&'static str, Distribution)> {
-        let named = self.read().map(|(stage, times)| (stage.name(), times));
-        named.chain([(Stages::ADMISSION, self.admission.read())])
     }
 
     /// Records that `n` writes spent this interval in a stage.

@@ -77,7 +77,7 @@ impl FaultInjector {
         self.held.keys().next().map(|(due, _)| *due)
     }
 
-    /// Removes the notices that are dropped or delayed, and adds those whose delay is over.
+    /// Removes the events that are dropped or delayed, and adds those whose delay is over.
     pub fn apply(&mut self, now: Ticks, events: &mut Vec<Event>) {
         let (faults, own) = (self.faults.borrow(), self.own);
         let affects = |nodes: &BTreeSet<u64>, peer: NodeId| nodes.contains(&peer.0) || nodes.contains(&own.0);
@@ -86,10 +86,7 @@ impl FaultInjector {
             matches!(event, Event::Raft(envelope)
                 if !envelope.message.is_request() && affects(&faults.delayed, envelope.from))
         };
-        for notice in notices
-            .extract_if(.., is_delayed)
-            .take(HELD_MAX - self.held.len())
-        {
+        for event in events.extract_if(.., is_delayed).take(HELD_MAX - self.held.len()) {
             self.arrivals += 1;
             let due = now.after(self.rng.below(self.delay_max_ms + 1));
             self.held.insert((due, self.arrivals), event);
@@ -139,7 +136,7 @@ mod tests {
         let mut injector = FaultInjector::new(watch::channel(faults).1, NodeId(1), 100_000);
         let mut pass = |now, mut events| {
             injector.apply(Ticks(now), &mut events);
-            notices
+            events
                 .iter()
                 .map(|event| sender(event).unwrap().0)
                 .collect::<Vec<_>>()

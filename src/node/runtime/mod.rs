@@ -35,7 +35,7 @@ pub use handle::{Node, Queue, stopping};
 pub use persist::persist_batch;
 pub(crate) use shards::{announce_leader, link_shards, share_cluster_clients};
 pub use snapshot_workers::yield_to_requests;
-pub use startup::{Loaded, open, run};
+pub use startup::{Loaded, run};
 
 /// The options of all parts of a node.
 #[derive(Debug)]

@@ -211,19 +211,6 @@ fn resume_joining(
     Ok(joining)
 }
 
-/// Loads a data directory. The configured `membership` applies unless the snapshot or the log has one.
-///
-/// # Errors
-/// [`NodeError::Open`], [`NodeError::Snapshot`].
-pub fn open<F: Fs>(
-    fs: F,
-    options: &storage::Options,
-    incarnation: u64,
-    membership: Membership,
-) -> Result<Loaded<F>, NodeError> {
-    open_with(fs, options, incarnation, membership, false, None)
-}
-
 /// Like [`open`]. With `skips_applied`, the applied part of the log is left on the disk for [`Replayed::apply`].
 /// `state` is `snapshot_state` of the options.
 pub(super) fn open_with<F: Fs>(

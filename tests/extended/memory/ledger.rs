@@ -8,7 +8,7 @@ use support::wait::{SOON, wait_until};
 use support::workload::{put, put_eventually};
 
 use super::{assert_all_fit, info_number, pipeline, start_in, start_with_defaults};
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 
 const CONTAINER_BYTES: u64 = 128 << 20;
 

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use raftline::base::rng::Rng;
 use raftline::kv::FeatureLevel;
+use raftline::unstable::base::rng::Rng;
 use support::cluster::Cluster;
 use support::datasets::{Product, Server, connect};
 use support::resp::{Connection, Reply};

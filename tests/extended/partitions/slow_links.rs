@@ -1,6 +1,6 @@
 //! Large values and snapshots cross a slow link once, and cause no election.
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 use support::client::Reply;
 use support::cluster::Cluster;
 use support::snapshots::{churn, small_log};

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use raftline::kv::{self, Command, SetExpiry, Step};
 use raftline::raft::invariants::Invariants;
 use raftline::raft::{Entry, EntryId, Envelope, Index, Membership, Message, NodeId, Payload, Raft, Status};
-use raftline::transport::Claim;
+use raftline::unstable::transport::Claim;
 
 use crate::simulator::authority::Authority;
 use crate::simulator::disk::Durable;

@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
-use raftline::node::ReadMode;
 use raftline::raft::Index;
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::ReadMode;
 
 use crate::simulator::checker::certainly_written;
 use crate::simulator::connection::{Connection, Pending};

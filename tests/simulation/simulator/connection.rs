@@ -9,7 +9,7 @@ use std::fmt;
 
 use bytes::{Buf, Bytes, BytesMut};
 use raftline::kv::{Code, Error, Reply};
-use raftline::node::ReadMode;
+use raftline::unstable::node::ReadMode;
 
 use crate::simulator::request::{Request, encode};
 use crate::simulator::request_log::{Recorder, RequestLog};

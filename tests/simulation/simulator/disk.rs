@@ -12,14 +12,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
-use raftline::base::rng::Rng;
 use raftline::kv::View;
-use raftline::node::{Filled, Incoming, Loaded, Outgoing, SnapshotEvent, Stored, persist_batch};
 use raftline::raft::{
     self, Batch, EntryId, Envelope, HardState, Index, Membership, Message, NodeId, SnapshotHeader,
 };
 use raftline::storage::fs::{Fs, SimFs};
 use raftline::storage::{Committed, Options, SnapshotWriter, Storage, Superfluous};
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::{Filled, Incoming, Loaded, Outgoing, SnapshotEvent, Stored, persist_batch};
 
 use crate::simulator::node::Setup;
 

@@ -10,9 +10,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
-use raftline::client::{Ends, Options, Service};
-use raftline::node::{Node, Queue};
 use raftline::unstable;
+use raftline::unstable::client::{Ends, Options, Service};
+use raftline::unstable::node::{Node, Queue};
 use tokio::runtime::{Builder, Runtime, RuntimeMetrics};
 use tokio::task::JoinHandle;
 use tokio::time::{self, Instant};

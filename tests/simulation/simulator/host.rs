@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raftline::base::rng::Rng;
 use raftline::kv::{Garbage, View};
-use raftline::node::{Host, JoinAction, Stamp};
 use raftline::raft::{
     Batch, Entry, EntryId, Envelope, Index, LeaseEnvelope, NodeId, SnapshotHeader, Term, Ticks,
 };
 use raftline::storage::Committed;
-use raftline::transport::{self, Members, Profile, Report};
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::{Host, JoinAction, Stamp};
+use raftline::unstable::transport::{self, Members, Profile, Report};
 use raftline::unstable::{self, EngineHost};
 
 use crate::simulator::disk::{Job, Taking};

@@ -1,6 +1,6 @@
 //! Models the resident size of a process: its accounts, an overhead, and freed memory that it returns late.
 
-use raftline::node::Replica;
+use raftline::unstable::node::Replica;
 use raftline::unstable::{self, Inputs};
 
 const MEASURE_US: u64 = 10_000;

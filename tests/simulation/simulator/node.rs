@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftline::base::rng::Rng;
-use raftline::client;
 use raftline::kv::FeatureLevel;
-use raftline::node::{
-    APPLY_WRITTEN_BYTES, Host, Joining, Loaded, MachineOptions, Now, ReadMode, Replica, SnapshotEvent, Stamp,
-};
 use raftline::raft::{self, Addresses, EntryId, Index, Membership, NodeId, Ticks, Window};
 use raftline::storage::Identity;
 use raftline::storage::JoinRecord;
-use raftline::transport::{CallId, Claim, Members, Profile};
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::client;
+use raftline::unstable::node::{
+    APPLY_WRITTEN_BYTES, Host, Joining, Loaded, MachineOptions, Now, ReadMode, Replica, SnapshotEvent, Stamp,
+};
+use raftline::unstable::transport::{CallId, Claim, Members, Profile};
 use raftline::unstable::{self, Done, Engine, Exit, Inputs};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Buf, BytesMut};
-use raftline::base::rng::Rng;
 use raftline::kv::Reply;
+use raftline::unstable::base::rng::Rng;
 use raftline::unstable::{Close, Discovery, Relay, SendQueue, Step};
 
 use crate::simulator::connection::decode;

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use bytes::BytesMut;
-use raftline::base::rng::Rng;
-use raftline::node::{MembershipChange, ReadMode};
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::{MembershipChange, ReadMode};
 
 /// A command and its arguments.
 pub type Arguments = Vec<String>;

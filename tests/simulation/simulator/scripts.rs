@@ -1,7 +1,7 @@
 //! The register operations as scripts. Each reads the key and decides in Lua, so a script that sees a stale or
 //! uncommitted state makes the history nonlinearizable.
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 
 use crate::simulator::request::{Arguments, arguments};
 use support::linearizable::Action;

@@ -46,10 +46,10 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
 
-use raftline::base::rng::Rng;
-use raftline::node::SnapshotEvent;
 use raftline::raft::{Envelope, Index, LeaseEnvelope, Message, NodeId, RoleName, Term};
-use raftline::transport::{CallError, Event as Peer, Members, Refusal};
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::SnapshotEvent;
+use raftline::unstable::transport::{CallError, Event as Peer, Members, Refusal};
 
 use crate::simulator::checker::{self, Checker};
 use crate::simulator::clients::Clients;
@@ -1184,7 +1184,7 @@ impl World {
         })
     }
 
-    /// Updates a node's connections to match `members`; see `raftline::transport::Transport::set_members`.
+    /// Updates a node's connections to match `members`; see `raftline::unstable::transport::Transport::set_members`.
     fn adopt_members(&mut self, id: u64, members: Members) {
         let gone = self.node(id).adopt_members(members);
         for to in gone {

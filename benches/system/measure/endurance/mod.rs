@@ -8,7 +8,7 @@ mod usage;
 use std::env;
 use std::time::{Duration, Instant};
 
-use raftline::base::units::parse_duration;
+use raftline::unstable::base::units::parse_duration;
 use support::client::{Client, Reply, http_get};
 use support::cluster::Cluster;
 use support::scripts::Installation;

@@ -4,9 +4,9 @@
 //! The other workloads check that their keys survive, and the state hash that all nodes evict the same ones. After the
 //! faults, the full cache must take every write, also a burst that has waited behind a script.
 
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
 use raftline::raft::Index;
+use raftline::unstable::base::rng::Rng;
 
 use super::{Event, MS, Mark, World};
 use crate::simulator::connection::Pending;

@@ -4,8 +4,8 @@
 //! becomes due, and clients read it on all members. Such a read may wait or fail, but must not find the key. A lease
 //! would end meanwhile too, but must not, because its renewal arrived in time.
 
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
+use raftline::unstable::base::rng::Rng;
 
 use super::histories::{any_read, finds_key, parse};
 use super::{MS, Mark, World};

@@ -4,8 +4,8 @@
 //! must stay, and reads must continue. If requests wait for disks, no pop may time out. Otherwise its element returns,
 //! as does that of a client that gives up and closes its connection.
 
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
+use raftline::unstable::base::rng::Rng;
 
 use super::{MS, Mark, World};
 

@@ -1,7 +1,7 @@
 //! Faults of links, connections, processes, disks and clocks, whether spontaneous or caused by the operator.
 
-use raftline::base::rng::Rng;
 use raftline::raft::{Membership, NodeId};
+use raftline::unstable::base::rng::Rng;
 
 use super::{Event, MS, Mark, World};
 use crate::simulator::disk::{End, LANES, Lane};

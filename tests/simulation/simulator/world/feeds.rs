@@ -6,11 +6,11 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Cursor, Event, History, Reply, Store};
-use raftline::node::{Answer, Feed, Outcome};
 use raftline::raft::{Index, Payload};
 use raftline::unstable;
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::{Answer, Feed, Outcome};
 use tokio::sync::mpsc;
 
 use super::returns::Returns;

@@ -4,8 +4,8 @@
 //! once, in its database or the one swapped with it. The state hash covers snapshots and replays of these states.
 
 use bytes::Bytes;
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
+use raftline::unstable::base::rng::Rng;
 
 use super::{Event, MS, World};
 use crate::simulator::connection::Pending;

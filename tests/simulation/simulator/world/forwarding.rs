@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raftline::base::rng::Rng;
 use raftline::kv::{self, Code, Reply};
 use raftline::raft::Term;
-use raftline::transport::Event as Peer;
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::transport::Event as Peer;
 
 use super::{Event, Fault, MS, Mark, Theme, World};
 use crate::simulator::authority::kind_of;

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
+use raftline::unstable::base::rng::Rng;
 
 use super::{Event, MS, World};
 use crate::simulator::connection::Pending;

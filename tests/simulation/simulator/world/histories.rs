@@ -11,9 +11,9 @@ mod tokens;
 
 use std::ops::RangeInclusive;
 
-use raftline::base::rng::Rng;
 use raftline::kv::{self, Code, Reply};
 use raftline::raft::{Index, Payload};
+use raftline::unstable::base::rng::Rng;
 use support::linearizable::Outcome;
 
 use super::{Event, Fault, MS, Mark, World};

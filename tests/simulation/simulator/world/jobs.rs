@@ -16,9 +16,9 @@ mod order;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
-use raftline::node::ReadMode;
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::ReadMode;
 
 use super::redelivery::Redelivery;
 use super::{Event, MS, Mark, World};

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftline::base::rng::Rng;
-use raftline::node::{JoinAction, MembershipChange};
 use raftline::raft::{Index, NodeId, Term};
 use raftline::storage::JoinRecord;
-use raftline::transport::{Event as Peer, Profile};
 use raftline::unstable::JoinInput;
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::{JoinAction, MembershipChange};
+use raftline::unstable::transport::{Event as Peer, Profile};
 use tokio::sync::oneshot;
 
 use super::{Event, Fault, MS, Mark, Readers, Report, SWEEP_US, Theme, World};

@@ -1,8 +1,8 @@
 //! Races writes that seem to change nothing with writes that they depend on, on a cluster that has recovered from its
 //! faults. The other workloads rarely leave the log idle enough for that.
 
-use raftline::base::rng::Rng;
 use raftline::kv::Reply;
+use raftline::unstable::base::rng::Rng;
 
 use super::histories::parse;
 use super::{MS, World};

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use raftline::base::rng::Rng;
 use raftline::kv::{Code, Reply};
-use raftline::node::MembershipChange;
 use raftline::raft::{Membership, NodeId};
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::MembershipChange;
 
 use super::{Event, MS, Mark, World};
 use crate::simulator::connection::Pending;

@@ -6,9 +6,9 @@
 mod applications;
 mod pipelines;
 
-use raftline::base::rng::Rng;
 use raftline::kv::Reply;
-use raftline::node::ReadMode;
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::ReadMode;
 
 use super::{Event, MS, Mark, Report, World};
 use crate::simulator::disk::End;

@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftline::base::rng::Rng;
 use raftline::kv::Reply;
 use raftline::raft::{Envelope, Index, Message, NodeId, Term};
+use raftline::unstable::base::rng::Rng;
 
 use super::{Event, MS, Mark, World};
 use crate::simulator::connection::Pending;

@@ -5,8 +5,8 @@
 
 mod table;
 
-use raftline::base::rng::Rng;
 use raftline::kv::Reply;
+use raftline::unstable::base::rng::Rng;
 
 use super::{Cache, Jobs, MS, Mark, Report, SCHEDULE_STEP, World, healthy};
 use crate::simulator::connection::Terms;

@@ -9,10 +9,10 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use raftline::base::rng::Rng;
 use raftline::kv;
 use raftline::raft::{EntryId, Index, Payload, Term};
-use raftline::transport::{Event as Peer, Report};
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::transport::{Event as Peer, Report};
 
 use super::{Event, Fault, MS, Mark, World};
 use crate::simulator::node::EPOCH_MS;

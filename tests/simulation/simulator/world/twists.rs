@@ -1,9 +1,9 @@
 //! Rare scenarios that a few runs add to their theme. They use a separate random generator, so that adding one leaves
 //! all other runs unchanged.
 
-use raftline::base::rng::Rng;
-use raftline::node::APPLY_WRITTEN_BYTES;
 use raftline::raft::NodeId;
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::node::APPLY_WRITTEN_BYTES;
 
 use super::{Event, MS, Mark, World};
 use crate::simulator::disk::End;

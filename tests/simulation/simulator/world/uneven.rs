@@ -1,10 +1,10 @@
 //! Members that differ from the others: by a wall clock that is far off, by free disk space, or by release.
 
 use bytes::Bytes;
-use raftline::base::rng::Rng;
 use raftline::kv::{self, Command, Control, FeatureLevel, LogEntry, Store};
 use raftline::raft::{Batch, Entry, EntryId, Envelope, HardState, Index, Message, NodeId, Payload, Term};
-use raftline::transport::Release;
+use raftline::unstable::base::rng::Rng;
+use raftline::unstable::transport::Release;
 
 use super::{Event, Fault, MS, Mark, World, forwarding};
 use crate::simulator::disk::End;

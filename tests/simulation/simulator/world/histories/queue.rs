@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftline::base::rng::Rng;
 use raftline::kv::{Reply, encode_reply};
+use raftline::unstable::base::rng::Rng;
 use support::linearizable::queue::{self as model, Action, End, Output, Pipelined, Role, Step};
 use support::linearizable::{Operation, Outcome};
 

@@ -2,8 +2,8 @@
 //!
 //! Under faults, log time can fall behind true time, so the margin is wide. `deadlines` checks the exact one.
 
-use raftline::base::rng::Rng;
 use raftline::kv::Reply;
+use raftline::unstable::base::rng::Rng;
 use support::linearizable::Outcome;
 
 use super::{Requests, Turn, parse, script, transaction};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use raftline::base::rng::Rng;
 use raftline::kv::Reply;
 use raftline::unstable::Close;
+use raftline::unstable::base::rng::Rng;
 
 use super::pipelines::Pipelines;
 use crate::simulator::request::words;

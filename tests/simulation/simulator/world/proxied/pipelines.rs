@@ -1,7 +1,7 @@
 //! Random requests on keys that only one client uses. Each reply is known, unless a request runs twice, out of order,
 //! or in another state of the connection.
 
-use raftline::base::rng::Rng;
+use raftline::unstable::base::rng::Rng;
 
 pub(super) struct Pipelines {
     key: String,

@@ -33,7 +33,7 @@ impl World {
                 self.proxy().unreachable.insert(id);
             }
             ["connect", name, "proxy"] => {
-                let mut rng = raftline::base::rng::Rng::new(self.rng.next_u64());
+                let mut rng = raftline::unstable::base::rng::Rng::new(self.rng.next_u64());
                 self.proxy().accept(name, &mut rng);
             }
             ["send", name, ref command @ ..] => self.relayed(name).send(command),

@@ -10,7 +10,7 @@
 //! | `with buffers tiny` | Messages, windows and batches hold only a few entries. |
 //! | `with drift PERCENT` | The checks of leases and TTLs allow for clocks that drift by this much, as in `10%`. |
 
-use raftline::node::ReadMode;
+use raftline::unstable::node::ReadMode;
 
 use super::{micros, number, ppm};
 use crate::simulator::node::{Leases, Setup};
