@@ -1,7 +1,7 @@
-//! Compatibility with each release, tested against its real binary: stored data, rolling upgrades and rollbacks.
+//! Compatibility: the stored data of every release, and upgrades and rollbacks with the binary of the previous one.
 //!
-//! `.ci/release-checks` builds the binaries, as `raftline-VERSION`, in the directory that `RAFTLINE_RELEASES` names.
-//! Without them, only the tests of [`stored`] data run.
+//! `.ci/release-checks` builds that binary, as `raftline-VERSION`, in the directory that `RAFTLINE_RELEASES` names.
+//! Without it, only the tests of [`stored`] data run.
 
 mod members;
 mod scenes;
@@ -17,14 +17,16 @@ use raftline::kv::FeatureLevel;
 use serde_json::Value;
 use support::client::Reply;
 use support::cluster::Cluster;
-use support::membership::{change, wait_for_page};
+use support::membership::{assert_not_ready, change, wait_for_page};
 use support::snapshots::{churn, small_log};
 use support::tools::{raftline, skip};
 use support::wait::{SOON, wait_until};
 use support::workload::{Writers, meanwhile, put, put_eventually};
 
-use self::state::{State, exceed_limit};
+use self::state::State;
 use self::workers::{IdleWorkers, Queue};
+use crate::access::{assert_excluded_without_secret, with_secret};
+use crate::backup::tool;
 use crate::history::{back_up_until, wait_for_history};
 use crate::local_reads::{read_until, with_leases};
 use crate::terminal_client::TerminalClient;
@@ -33,18 +35,15 @@ struct Release {
     version: &'static str,
     /// The highest level that it supports.
     level: FeatureLevel,
-    /// Part of its error for data of a higher level.
-    too_new: &'static str,
 }
 
-/// Defines a module of tests for each release. Its attributes go to the tests that run its binary.
+/// Defines a module of tests for the stored data of each release.
 macro_rules! releases {
-    ($($(#[$speed:meta])? $module:ident: $version:literal, $level:ident, $too_new:literal;)*) => {$(
+    ($($module:ident: $version:literal, $level:ident;)*) => {$(
         mod $module {
             use super::*;
 
-            pub(super) const RELEASE: Release =
-                Release { version: $version, level: FeatureLevel::$level, too_new: $too_new };
+            pub(super) const RELEASE: Release = Release { version: $version, level: FeatureLevel::$level };
 
             #[test]
             fn stored_data_opens_whole() {
@@ -55,67 +54,64 @@ macro_rules! releases {
             fn any_two_of_three_stored_members_serve_all_the_data() {
                 members::check(&RELEASE);
             }
-
-            releases!(
-                @with_binary [$(#[$speed])?]
-                a_data_directory_and_a_backup_open_whole,
-                a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release,
-                each_release_catches_up_from_a_snapshot_of_the_other,
-                a_pinned_cluster_can_be_rolled_back,
-                a_leader_keeps_its_lease_reads_during_an_upgrade,
-                an_old_leader_serves_the_commands_on_database_0,
-                a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one
-            );
         }
     )*};
-    (@with_binary $attributes:tt $($test:ident),*) => {
-        mod with_binary { $(releases!(@test $attributes $test);)* }
-    };
-    (@test [$($attributes:tt)*] $test:ident) => {
-        #[test]
-        $($attributes)*
-        fn $test() {
-            match super::RELEASE.binary() {
-                Some(old) => super::$test(&super::RELEASE, old),
-                None => super::skip("needs the released binaries; run .ci/release-checks upgrade"),
-            }
-        }
-    };
 }
 
 releases! {
-    #[ignore = "slow"] v0_1_0: "0.1.0", BASE, "newer version";
-    #[ignore = "slow"] v0_1_1: "0.1.1", V2, "upgrade raftline";
-    #[ignore = "slow"] v0_1_2: "0.1.2", V3, "upgrade raftline";
-    #[ignore = "slow"] v0_1_3: "0.1.3", V4, "upgrade raftline";
-    #[ignore = "slow"] v0_1_4: "0.1.4", V5, "upgrade raftline";
-    #[ignore = "slow"] v0_1_5: "0.1.5", V6, "upgrade raftline";
-    #[ignore = "slow"] v0_1_6: "0.1.6", V7, "upgrade raftline";
-    v0_1_7: "0.1.7", V8, "upgrade raftline";
+    v0_1_0: "0.1.0", BASE;
+    v0_1_1: "0.1.1", V2;
+    v0_1_2: "0.1.2", V3;
+    v0_1_3: "0.1.3", V4;
+    v0_1_4: "0.1.4", V5;
+    v0_1_5: "0.1.5", V6;
+    v0_1_6: "0.1.6", V7;
+    v0_1_7: "0.1.7", V8;
 }
 
-mod with_binary {
-    use super::*;
-    use crate::access::{assert_excluded_without_secret, with_secret};
+/// The only release that this one runs beside.
+const PREVIOUS: Release = v0_1_7::RELEASE;
 
-    #[test]
-    fn members_with_a_secret_upgrade_under_load_and_then_require_it() {
-        let Some(old) = v0_1_7::RELEASE.binary() else {
-            return skip("needs the released binaries; run .ci/release-checks upgrade");
-        };
-        let mut cluster = with_secret(&old);
-        cluster.await_level(FeatureLevel::V8.0);
-        under_load(&mut cluster, &v0_1_7::RELEASE, |cluster, progress| {
-            for id in cluster.ids() {
-                replace(cluster, id, &raftline());
-                cluster.make_leader(id);
-                progress();
+/// `.ci/run quick` builds no released binary, and skips this module by its name.
+mod with_binary {
+    macro_rules! tests {
+        ($($test:ident),*) => {$(
+            #[test]
+            fn $test() {
+                match super::PREVIOUS.binary() {
+                    Some(old) => super::$test(old),
+                    None => super::skip("needs the released binary; run .ci/release-checks upgrade"),
+                }
             }
-            cluster.told(1, &["admits earlier releases"]);
-            assert_level_rises(cluster);
-        });
-        assert_excluded_without_secret(&mut cluster);
+        )*};
     }
+
+    tests!(
+        a_data_directory_and_a_backup_open_whole,
+        a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release,
+        members_with_a_secret_upgrade_under_load_and_then_require_it,
+        each_release_catches_up_from_a_snapshot_of_the_other,
+        a_pinned_cluster_can_be_rolled_back,
+        a_leader_keeps_its_lease_reads_during_an_upgrade,
+        a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one,
+        a_node_serves_nobody_below_the_floor_and_raises_the_level_when_it_leads,
+        both_releases_found_a_cluster_under_either_leader
+    );
+}
+
+fn members_with_a_secret_upgrade_under_load_and_then_require_it(old: PathBuf) {
+    let mut cluster = with_secret(&old);
+    cluster.await_level(PREVIOUS.level.0);
+    under_load(&mut cluster, |cluster, progress| {
+        for id in cluster.ids() {
+            replace(cluster, id, &raftline());
+            cluster.make_leader(id);
+            progress();
+        }
+        cluster.told(1, &["admits earlier releases"]);
+        assert_level_rises(cluster);
+    });
+    assert_excluded_without_secret(&mut cluster);
 }
 
 impl Release {
@@ -173,43 +169,20 @@ fn replace(cluster: &mut Cluster, id: u64, program: &Path) {
     cluster.caught_up(id);
 }
 
-/// Checks that the cluster stays at the release's level. At level 1, a command of level 2 must fail with this remedy.
-fn assert_level_held_back(cluster: &Cluster, id: u64, release: &Release, remedy: &str) {
-    if release.level == FeatureLevel::BASE {
-        wait_until(remedy, SOON, || match cluster.call(id, "DELPREFIX written:") {
-            Reply::Error { message, .. } if message.contains(remedy) => Ok(()),
-            Reply::Error { message, .. } => Err(message),
-            reply => panic!("DELPREFIX at feature level 1: {reply:?}"),
-        });
-    }
-    wait_for_page(cluster, id, &format!("feature level: {}", release.level));
-    let reply = cluster.call(id, "SET \"\" empty");
-    assert_eq!(
-        reply.code().is_some(),
-        release.level < FeatureLevel::V3,
-        "the empty key at level {}: {reply:?}",
-        release.level
-    );
-    exceed_limit(cluster, id, "held:", release.level);
+fn assert_level_held_back(cluster: &Cluster, id: u64) {
+    wait_for_page(cluster, id, &format!("feature level: {}", PREVIOUS.level));
 }
 
 fn assert_level_rises(cluster: &Cluster) {
     wait_for_page(cluster, 1, &format!("feature level: {}", FeatureLevel::LATEST));
-    wait_until("a command of feature level 2", SOON, || {
-        put_eventually(&mut cluster.client(1), "MSET doomed:1 a doomed:2 b");
-        match cluster.call(1, "DELPREFIX doomed:") {
-            Reply::Integer(2) => Ok(()),
-            reply => Err(reply),
-        }
-    });
 }
 
 /// Runs `steps` while clients write, then checks that nothing acknowledged was lost. `steps` is given a function that
 /// waits until every kind of client has made progress.
-fn under_load(cluster: &mut Cluster, release: &Release, steps: impl FnOnce(&mut Cluster, &dyn Fn())) {
+fn under_load(cluster: &mut Cluster, steps: impl FnOnce(&mut Cluster, &dyn Fn())) {
     let writers = Writers::new(&cluster.addresses(), 3);
     let terminals = ["nc", "telnet"].map(|program| TerminalClient::new(program, cluster));
-    let queues = Queue::all(cluster, release.level);
+    let queues = Queue::all(cluster);
     let progress = || {
         queues.iter().for_each(Queue::wait_for_more);
         writers.wait_for_more(50);
@@ -238,11 +211,11 @@ fn under_load(cluster: &mut Cluster, release: &Release, steps: impl FnOnce(&mut 
     }
 }
 
-fn a_data_directory_and_a_backup_open_whole(release: &Release, old: PathBuf) {
+fn a_data_directory_and_a_backup_open_whole(old: PathBuf) {
     let mut cluster = Cluster::builder(1).program(&old).start();
-    let in_snapshot = State::write(&cluster, "snapshot", release.level);
+    let in_snapshot = State::write(&cluster, "snapshot");
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
-    let in_log = State::write(&cluster, "log", release.level);
+    let in_log = State::write(&cluster, "log");
     let (dir, backup) = (cluster.data_folder(1), cluster.folder().join("backup"));
     back_up(&old, &cluster, &backup);
     cluster.kill_9(1);
@@ -260,29 +233,29 @@ fn a_data_directory_and_a_backup_open_whole(release: &Release, old: PathBuf) {
     }
 }
 
-fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(release: &Release, old: PathBuf) {
+fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(old: PathBuf) {
     let mut cluster = small_log(3).program(&old).start();
-    let state = State::write(&cluster, "old", release.level);
+    let state = State::write(&cluster, "old");
     let (dir, copy) = (cluster.data_folder(3), cluster.folder().join("before-upgrade"));
     cluster.whole();
     cluster.terminate(3);
     run(Path::new("cp"), &["-a", dir.to_str().unwrap()], &copy);
     cluster.restart(3);
     cluster.whole();
-    under_load(&mut cluster, release, |cluster, progress| {
+    under_load(&mut cluster, |cluster, progress| {
         for id in [1, 2] {
             replace(cluster, id, &raftline());
             for leader in [id, 3] {
                 cluster.make_leader(leader);
                 progress();
                 change(cluster, id, "RAFT VERIFY");
-                assert_level_held_back(cluster, id, release, "upgrade node 3");
+                assert_level_held_back(cluster, id);
             }
         }
-        let idle = (release.level >= FeatureLevel::V4).then(|| IdleWorkers::block(cluster, &[1, 2]));
+        let idle = IdleWorkers::block(cluster, &[1, 2]);
         replace(cluster, 3, &raftline());
         assert_level_rises(cluster);
-        idle.into_iter().for_each(|idle| idle.assert_served(cluster));
+        idle.assert_served(cluster);
     });
     state.check(&cluster);
 
@@ -291,7 +264,7 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(release: &R
     cluster.restart_as(3, &old);
     // It cannot read its own data any more. With a copy from before the upgrade, its peers reject it.
     assert_eq!(cluster.ended(3).code(), Some(1));
-    cluster.told(3, &[release.too_new]);
+    cluster.told(3, &["upgrade raftline"]);
     cluster.wipe(3);
     std::fs::rename(copy, dir).unwrap();
     cluster.restart(3);
@@ -308,11 +281,11 @@ fn a_rolling_upgrade_loses_nothing_and_then_excludes_the_old_release(release: &R
     assert_eq!(cluster.answering(3).leader, None);
 }
 
-fn each_release_catches_up_from_a_snapshot_of_the_other(release: &Release, old: PathBuf) {
+fn each_release_catches_up_from_a_snapshot_of_the_other(old: PathBuf) {
     let mut cluster = small_log(3).program(&old).start();
     cluster.whole();
     replace(&mut cluster, 1, &raftline());
-    let state = State::write(&cluster, "mixed", release.level);
+    let state = State::write(&cluster, "mixed");
     for (leader, follower) in [(1, 2), (2, 1)] {
         cluster.make_leader(leader);
         let last = cluster.whole().last_index;
@@ -333,33 +306,7 @@ fn each_release_catches_up_from_a_snapshot_of_the_other(release: &Release, old: 
     state.check(&cluster);
 }
 
-fn an_old_leader_serves_the_commands_on_database_0(release: &Release, old: PathBuf) {
-    let mut cluster = Cluster::builder(3).steady().program(&old).start();
-    cluster.whole();
-    let (code, said) = crate::backup::tool(&["undo", "--addr", &cluster.client_address(1).to_string()]);
-    assert_eq!(
-        code == Some(1) && said.contains("a later release than 0.1.3"),
-        release.level < FeatureLevel::V5,
-        "{said}"
-    );
-    replace(&mut cluster, 1, &raftline());
-    cluster.make_leader(2);
-
-    let mut client = cluster.client(1);
-    put(&mut client, "SET a 1");
-    assert_eq!(client.call("COPY a b DB 0").unwrap(), Reply::Integer(1));
-    if release.level < FeatureLevel::V3 {
-        for request in ["SELECT 1", "MOVE a 1"] {
-            let reply = format!("{:?}", client.call(request).unwrap());
-            assert!(reply.contains("upgrade node 2"), "{reply}");
-        }
-        assert_eq!(client.call("FLUSHDB").unwrap().code(), Some("ERR"));
-    }
-    assert_eq!(client.call("FLUSHALL").unwrap(), Reply::ok());
-    assert_eq!(client.call("DBSIZE").unwrap(), Reply::Integer(0));
-}
-
-fn a_leader_keeps_its_lease_reads_during_an_upgrade(release: &Release, old: PathBuf) {
+fn a_leader_keeps_its_lease_reads_during_an_upgrade(old: PathBuf) {
     let mut cluster = with_leases(3).program(&old).start();
     cluster.whole();
     for id in [1, 2] {
@@ -367,13 +314,9 @@ fn a_leader_keeps_its_lease_reads_during_an_upgrade(release: &Release, old: Path
         cluster.make_leader(id);
         read_until(&cluster, id, "GET key", "local");
     }
-    if release.level < FeatureLevel::V7 {
-        read_until(&cluster, 1, "GET key", "disabled");
-    } else {
-        // A follower of either release gets a lease.
-        for id in [1, 3] {
-            read_until(&cluster, id, "GET key", "local");
-        }
+    // A follower of either release gets a lease.
+    for id in [1, 3] {
+        read_until(&cluster, id, "GET key", "local");
     }
     replace(&mut cluster, 3, &raftline());
     for id in cluster.ids() {
@@ -381,19 +324,19 @@ fn a_leader_keeps_its_lease_reads_during_an_upgrade(release: &Release, old: Path
     }
 }
 
-fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
+fn a_pinned_cluster_can_be_rolled_back(old: PathBuf) {
     let mut cluster = small_log(3).program(&old).start();
     cluster.whole();
     let (unpinned, pinned) = (
         "[cluster]\n",
-        format!("[cluster]\nmax_feature_level = {}\n", release.level),
+        format!("[cluster]\nmax_feature_level = {}\n", PREVIOUS.level),
     );
     for id in cluster.ids() {
         cluster.reconfigure(id, unpinned, &pinned);
         replace(&mut cluster, id, &raftline());
     }
-    assert_level_held_back(&cluster, 1, release, "cluster.max_feature_level");
-    let state = State::write(&cluster, "new", release.level);
+    assert_level_held_back(&cluster, 1);
+    let state = State::write(&cluster, "new");
     put_eventually(&mut cluster.client(1), "RAFT SNAPSHOT");
     let backup = cluster.folder().join("backup");
     back_up(&raftline(), &cluster, &backup);
@@ -401,8 +344,8 @@ fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
     churn(&cluster, 1, 300, 1000);
     put_eventually(&mut cluster.client(1), "RAFT SNAPSHOT");
     wait_for_history(&cluster, 1);
-    under_load(&mut cluster, release, |cluster, progress| {
-        assert_level_held_back(cluster, 1, release, "cluster.max_feature_level");
+    under_load(&mut cluster, |cluster, progress| {
+        assert_level_held_back(cluster, 1);
         for id in cluster.ids() {
             cluster.reconfigure(id, &pinned, unpinned);
             replace(cluster, id, &old);
@@ -410,16 +353,13 @@ fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
         }
     });
     state.check(&cluster);
-    // A release without history has dropped segments that this history lacks.
     churn(&cluster, 1, 300, 1000);
     put_eventually(&mut cluster.client(1), "RAFT SNAPSHOT");
     cluster.reconfigure(1, unpinned, &pinned);
     replace(&mut cluster, 1, &raftline());
-    let keeps_history = release.level >= FeatureLevel::V3;
     wait_until("a history without a gap", SOON, || {
         match back_up_until(&cluster, 1, "10") {
-            (Some(0), _) if keeps_history => Ok(()),
-            (Some(1), said) if !keeps_history && said.contains("the earliest point") => Ok(()),
+            (Some(0), _) => Ok(()),
             other => Err(other),
         }
     });
@@ -432,7 +372,7 @@ fn a_pinned_cluster_can_be_rolled_back(release: &Release, old: PathBuf) {
 }
 
 /// A rebuild restarts the batch numbers that the end mark refers to.
-fn a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one(_: &Release, old: PathBuf) {
+fn a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one(old: PathBuf) {
     let mut cluster = Cluster::builder(3).program(&old).start();
     cluster.whole();
     replace(&mut cluster, 1, &raftline());
@@ -445,4 +385,69 @@ fn a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one(_: &Relea
     cluster.whole();
     cluster.terminate(1);
     assert_both_read_the_same(&old, &cluster.data_folder(1));
+}
+
+fn a_node_serves_nobody_below_the_floor_and_raises_the_level_when_it_leads(old: PathBuf) {
+    let pin = "max_feature_level = 3";
+    let mut cluster = Cluster::builder(3)
+        .steady()
+        .set("cluster", pin)
+        .program(&old)
+        .start();
+    cluster.await_level(3);
+    put(&mut cluster.client(1), "MSET a 1 b 2");
+    put(&mut cluster.client(1), "FLUSHALL");
+    put(&mut cluster.client(1), "SET c 3");
+    cluster.make_leader(2);
+    cluster.reconfigure(1, pin, "");
+    replace(&mut cluster, 1, &raftline());
+
+    assert_not_ready(&cluster, 1, "run RAFT TRANSFER 1");
+    let mut clients = ["SET d 4", "GET c", "BLPOP jobs 1"].map(|request| {
+        let mut client = cluster.client(1);
+        client.send(request).unwrap();
+        client
+    });
+    for client in &mut clients {
+        let reply = client.receive().unwrap();
+        assert!(format!("{reply:?}").contains("feature level"), "{reply:?}");
+    }
+    let (address, file) = (
+        cluster.client_address(1).to_string(),
+        cluster.folder().join("stale"),
+    );
+    run(&raftline(), &["backup", "--stale", "--addr", &address], &file);
+    assert_eq!(inspect(&old, &file)["keys"], 1);
+    assert_eq!(cluster.call(3, "GET d"), Reply::Nothing);
+
+    assert_eq!(cluster.call(1, "RAFT TRANSFER 1"), Reply::ok());
+    put(&mut cluster.client(1), "SET d 4");
+    cluster.await_level(FeatureLevel::FLOOR.0);
+    let (code, said) = tool(&["undo", "last", "--yes", "--addr", &address]);
+    assert_eq!(code, Some(0), "{said}");
+    assert_eq!(cluster.call(3, "MGET a b c d").into_texts(), ["1", "2", "3", "4"]);
+    cluster.whole();
+}
+
+fn both_releases_found_a_cluster_under_either_leader(old: PathBuf) {
+    let mut cluster = Cluster::builder(3).program(&old).start();
+    // A node with so long a timeout does not campaign first.
+    let (usual, patient) = ("[cluster]\n", "[raft]\nelection_timeout = \"20s\"\n[cluster]\n");
+    for (leader, follower) in [(1, 2), (2, 1)] {
+        for id in cluster.ids() {
+            cluster.kill_9(id);
+            cluster.wipe(id);
+        }
+        cluster.reconfigure(follower, usual, patient);
+        cluster.restart_as(1, &raftline());
+        cluster.restart(2);
+        assert_eq!(cluster.leader(), leader);
+        cluster.restart(3);
+        cluster.await_level(PREVIOUS.level.0);
+        for id in cluster.ids() {
+            put_eventually(&mut cluster.client(id), &format!("HSET members {id} up"));
+        }
+        assert_eq!(cluster.call(1, "HLEN members"), Reply::Integer(3));
+        cluster.reconfigure(follower, patient, usual);
+    }
 }

@@ -166,8 +166,7 @@ fn a_request_for_encrypted_replication_allows_no_plain_peer_port() {
     }
 }
 
-/// Returns the upgraded members, which have a stored secret.
-pub fn upgrade_from(old: &Path) -> [Server; 3] {
+pub fn upgrade_from(old: &Path) {
     let mut servers = grow(old, PASSWORD);
     for upgraded in 0..3 {
         servers[upgraded].program = raftline();
@@ -178,24 +177,6 @@ pub fn upgrade_from(old: &Path) -> [Server; 3] {
     }
     stored_secret(&servers);
     assert_excluded(&mut servers, "");
-    servers
-}
-
-/// `old` is a release that cannot prove the password.
-pub fn check_upgrade_from(old: &Path) {
-    let mut servers = upgrade_from(old);
-
-    // Claiming to be that release opens neither an upgraded node, even before it has a leader, nor a new one.
-    servers.iter_mut().for_each(Server::kill);
-    let mut new = Server::new(PASSWORD);
-    new.allow_peers(2);
-    for target in [&mut servers[1], &mut new] {
-        target.spawn();
-        let mut other = Server::new("");
-        other.program = old.into();
-        put_eventually(&mut other.start(), &target.addition(2));
-        other.wait_for_log(UNPROVEN);
-    }
 }
 
 #[test]

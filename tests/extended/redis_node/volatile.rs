@@ -206,14 +206,3 @@ pub fn check_unsynced_volumes_of(old: &Path) {
         }
     }
 }
-
-/// `old` is a release that syncs whatever its flags say.
-pub fn check_volumes_of(old: &Path) {
-    let mut server = Server::new(NO_PERSISTENCE);
-    let current = std::mem::replace(&mut server.program, old.into());
-    put(&mut server.start(), "SET k v");
-    server.program = current;
-    assert!(syncs(&mut server.start()));
-    assert_corruption_is_fatal(&mut server);
-    assert_durable_after(|server| server.program = old.into());
-}

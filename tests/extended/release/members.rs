@@ -47,12 +47,21 @@ pub fn check(release: &Release) {
             copy(&stored.join(id.to_string()), &cluster.data_folder(id));
             assert_reads_as(&cluster.data_folder(id), &expected[id.to_string()]);
         }
+        // Without a majority, a node leaves its data as its old release can read it.
+        cluster.restart(absent);
+        cluster.answering(absent);
+        assert!(cluster.terminate(absent).0.success());
+        assert_reads_as(&cluster.data_folder(absent), &expected[absent.to_string()]);
+
         cluster.restart(a);
         cluster.restart(b);
         let leader = cluster.leader();
         // The first request waits for the new level. This one needs level 3.
         assert_eq!(cluster.call(a, "SWAPDB 0 0"), Reply::ok());
-        assert_eq!(cluster.answering(leader).feature_level, Some(8));
+        assert_eq!(
+            cluster.answering(leader).feature_level,
+            Some(FeatureLevel::FLOOR.0)
+        );
         let uncommitted = if leader == 1 {
             Reply::text("1")
         } else {
@@ -86,25 +95,18 @@ fn record(release: &Release, into: &Path) {
     let mut cluster = builder(release).steady().alone().program(&old).start();
     cluster.whole();
     cluster.make_leader(1);
-    let state = State::write(&cluster, "members", release.level);
-    let has_offers = release.level >= FeatureLevel::V4;
-    let _waiter = has_offers.then(|| block(&cluster, 3, "BLPOP jobs 0"));
+    let state = State::write(&cluster, "members");
+    let _waiter = block(&cluster, 3, "BLPOP jobs 0");
     let mut client = cluster.client(1);
     put(&mut client, "SET waiter logged");
     let before = cluster.whole().last_index;
 
     cluster.stop(3);
     put(&mut client, "SET committed 1");
-    if has_offers {
-        assert_eq!(client.call("RPUSH jobs 1 2 3").unwrap(), Reply::Integer(3));
-    }
+    assert_eq!(client.call("RPUSH jobs 1 2 3").unwrap(), Reply::Integer(3));
     cluster.stop(2);
     let committed = cluster.answering(1).commit;
-    assert_eq!(
-        committed,
-        before + 1 + u64::from(has_offers),
-        "an entry has ended the offer"
-    );
+    assert_eq!(committed, before + 2, "an entry has ended the offer");
     client.send("SET uncommitted 1").unwrap();
     wait_until("the write on the leader's disk", SOON, || {
         let status = cluster.answering(1);

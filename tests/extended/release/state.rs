@@ -3,8 +3,7 @@
 use raftline::kv::FeatureLevel;
 use support::client::Reply;
 use support::cluster::Cluster;
-use support::membership::wait_for_page;
-use support::wait::{SOON, wait_for};
+use support::wait::{SOON, wait_until};
 
 /// `@` stands for a key prefix. The TTLs outlast the data that is stored in the repository.
 const WRITES: &str = r#"SET @plain value
@@ -163,61 +162,15 @@ SEQ {session} 2 SET @seq 9 GET
 MGET @large @leased
 LEASE KEEPALIVE {lease}"#;
 
-/// The requests for a feature level.
-struct Plan {
-    writes: Vec<&'static str>,
-    probes: Vec<&'static str>,
-    /// The SHA-1 of [`SCRIPT`].
-    script: String,
-}
-
-impl Plan {
-    /// Waits until the cluster accepts them.
-    fn await_level(cluster: &Cluster, prefix: &str, level: FeatureLevel) -> Plan {
-        let (mut writes, mut probes, mut script) = (vec![WRITES], vec![PROBES], String::new());
-        if level >= FeatureLevel::V2 {
-            let load = format!("SCRIPT LOAD {}", SCRIPT.replace('@', prefix));
-            script = wait_for("feature level 2", SOON, || match cluster.call(1, &load) {
-                Reply::Text(sha) => Some(sha),
-                _ => None,
-            });
-            writes.push(WRITES_OF_LEVEL_2);
-            probes.push(PROBES_OF_LEVEL_2);
-        }
-        if level >= FeatureLevel::V3 {
-            wait_for("feature level 3", SOON, || {
-                (cluster.call(1, "SWAPDB 0 0") == Reply::ok()).then_some(())
-            });
-            writes.push(WRITES_OF_LEVEL_3);
-            probes.push(PROBES_OF_LEVEL_3);
-        }
-        if level >= FeatureLevel::V4 {
-            wait_for_page(cluster, 1, &format!("feature level: {level}"));
-            writes.push(WRITES_OF_LEVEL_4);
-            // Before the probe that logs in.
-            probes.insert(0, PROBES_OF_LEVEL_4);
-        }
-        if level >= FeatureLevel::V5 {
-            writes.push(WRITES_OF_LEVEL_5);
-            probes.insert(0, PROBES_OF_LEVEL_5);
-        }
-        Plan {
-            writes,
-            probes,
-            script,
-        }
-    }
-}
-
-/// Runs a transaction with a step over a limit. From level 4, that discards the whole transaction.
-pub fn exceed_limit(cluster: &Cluster, id: u64, prefix: &str, level: FeatureLevel) {
-    let mut client = cluster.client(id);
+/// Runs a transaction with a step over a limit, which discards it. Below level 4, its other step took effect.
+fn exceed_limit(cluster: &Cluster, prefix: &str) {
+    let mut client = cluster.client(1);
     for request in ["MULTI", "SETRANGE @over-limit 100000000 x", "INCR @beside-limit"] {
         let reply = client.call(&request.replace('@', prefix)).unwrap();
         assert_eq!(reply.code(), None, "{request}");
     }
     let reply = client.call("EXEC").unwrap();
-    assert_eq!(reply.code().is_some(), level >= FeatureLevel::V4, "{reply:?}");
+    assert!(reply.code().is_some(), "{reply:?}");
 }
 
 pub struct State {
@@ -229,17 +182,34 @@ pub struct State {
 }
 
 impl State {
-    /// Writes all that a cluster at `level` can store.
-    pub fn write(cluster: &Cluster, name: &str, level: FeatureLevel) -> State {
+    /// Writes all that a cluster can store.
+    pub fn write(cluster: &Cluster, name: &str) -> State {
         let prefix = format!("{name}:");
-        let Plan {
-            writes,
-            probes,
-            script,
-        } = Plan::await_level(cluster, &prefix, level);
-        if level >= FeatureLevel::V3 {
-            exceed_limit(cluster, 1, &prefix, level);
-        }
+        // A new cluster of the previous release starts at level 1.
+        wait_until("the floor", SOON, || match cluster.answering(1).feature_level {
+            level if level >= Some(FeatureLevel::FLOOR.0) => Ok(()),
+            level => Err(level),
+        });
+        let load = format!("SCRIPT LOAD {}", SCRIPT.replace('@', &prefix));
+        let Reply::Text(script) = cluster.call(1, &load) else {
+            panic!("expected a hash")
+        };
+        let writes = [
+            WRITES,
+            WRITES_OF_LEVEL_2,
+            WRITES_OF_LEVEL_3,
+            WRITES_OF_LEVEL_4,
+            WRITES_OF_LEVEL_5,
+        ];
+        // The last probe logs in.
+        let probes = [
+            PROBES_OF_LEVEL_5,
+            PROBES_OF_LEVEL_4,
+            PROBES,
+            PROBES_OF_LEVEL_2,
+            PROBES_OF_LEVEL_3,
+        ];
+        exceed_limit(cluster, &prefix);
         let mut client = cluster.client(1);
         let mut call = |line: &str| {
             let reply = client.call(line).unwrap();

@@ -34,11 +34,14 @@ pub fn check(release: &Release) {
     }
     let mut cluster = Cluster::start(1);
     let expected = install(&stored, &mut cluster);
-    if let Some(history) = expected.get("history") {
-        let earlier = rebuild(&raftline(), &cluster, &history["revision"].to_string());
-        assert_reads_as(&earlier, &history["backup"]);
-    }
-
+    let assert_rebuilds = |cluster: &Cluster| {
+        if let Some(history) = expected.get("history") {
+            let earlier = rebuild(&raftline(), cluster, &history["revision"].to_string());
+            assert_reads_as(&earlier, &history["backup"]);
+            fs::remove_file(earlier).unwrap();
+        }
+    };
+    assert_rebuilds(&cluster);
     assert_serves(&mut cluster, &expected["replies"]);
     restore(&raftline(), &mut cluster, &stored.join("backup"));
     assert_serves(&mut cluster, &expected["replies"]);
@@ -78,10 +81,10 @@ fn record(release: &Release, into: &Path) {
         .binary()
         .expect("recording needs the released binary; run .ci/release-checks upgrade");
     let mut cluster = small_log(1).program(&old).start();
-    let history = record_history(&cluster, &old, release);
-    let in_snapshot = State::write(&cluster, "snapshot", release.level);
+    let history = record_history(&cluster, &old);
+    let in_snapshot = State::write(&cluster, "snapshot");
     put(&mut cluster.client(1), "RAFT SNAPSHOT");
-    let in_log = State::write(&cluster, "log", release.level);
+    let in_log = State::write(&cluster, "log");
     let (data, backup) = (cluster.data_folder(1), into.join("backup"));
     fs::create_dir_all(into).unwrap();
     back_up(&old, &cluster, &backup);
@@ -97,8 +100,8 @@ fn record(release: &Release, into: &Path) {
 }
 
 /// Writes a state that only the history still has. Returns its revision, and what the release rebuilds for it.
-fn record_history(cluster: &Cluster, old: &Path, release: &Release) -> Value {
-    State::write(cluster, "history", release.level);
+fn record_history(cluster: &Cluster, old: &Path) -> Value {
+    State::write(cluster, "history");
     let revision = cluster.whole().last_index;
     put(&mut cluster.client(1), "FLUSHALL");
     for _ in 0..2 {

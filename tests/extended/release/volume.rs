@@ -124,15 +124,6 @@ mod with_binary {
     use super::*;
 
     #[test]
-    #[ignore = "slow"]
-    fn a_volume_that_0_1_4_has_used_stays_durable() {
-        match v0_1_4::RELEASE.binary() {
-            Some(old) => volatile::check_volumes_of(&old),
-            None => skip("needs the released binaries; run .ci/release-checks upgrade"),
-        }
-    }
-
-    #[test]
     fn a_volume_that_0_1_7_has_used_without_persistence_keeps_its_data() {
         match v0_1_7::RELEASE.binary() {
             Some(old) => volatile::check_unsynced_volumes_of(&old),
@@ -143,25 +134,7 @@ mod with_binary {
     #[test]
     fn a_cluster_that_grew_with_a_stored_secret_upgrades_one_node_at_a_time() {
         match v0_1_7::RELEASE.binary() {
-            Some(old) => drop(peers::upgrade_from(&old)),
-            None => skip("needs the released binaries; run .ci/release-checks upgrade"),
-        }
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn a_cluster_that_grew_without_a_stored_secret_upgrades_one_node_at_a_time() {
-        match v0_1_5::RELEASE.binary() {
-            Some(old) => drop(peers::upgrade_from(&old)),
-            None => skip("needs the released binaries; run .ci/release-checks upgrade"),
-        }
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn a_cluster_that_grew_without_a_peer_password_upgrades_one_node_at_a_time() {
-        match v0_1_4::RELEASE.binary() {
-            Some(old) => peers::check_upgrade_from(&old),
+            Some(old) => peers::upgrade_from(&old),
             None => skip("needs the released binaries; run .ci/release-checks upgrade"),
         }
     }

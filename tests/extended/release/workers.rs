@@ -5,7 +5,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::wait::{SOON, let_pass, wait_for};
@@ -29,8 +28,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// None below level 4, where waiters are not in the replicated state.
-    pub fn all(cluster: &Cluster, level: FeatureLevel) -> Vec<Queue> {
+    pub fn all(cluster: &Cluster) -> Vec<Queue> {
         let queue = |(key, command)| Queue {
             key,
             command,
@@ -44,8 +42,7 @@ impl Queue {
             ("popped", "BLPOP popped 1"),
             ("moved", "BLMOVE moved moved:done LEFT RIGHT 1"),
         ];
-        let queues = queues.into_iter().filter(|_| level >= FeatureLevel::V4);
-        queues.map(queue).collect()
+        queues.into_iter().map(queue).collect()
     }
 
     pub fn produce(&self) {
