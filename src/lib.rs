@@ -52,6 +52,7 @@
 //! }
 //! assert_eq!(applied, ["hello"; 3]);
 //! ```
+#![warn(unreachable_pub)]
 
 mod base;
 pub mod kv;

@@ -24,7 +24,7 @@ use crate::config::{Log, LogFormat};
 
 /// Why logging could not be set up or changed.
 #[derive(Debug, thiserror::Error)]
-pub enum LoggingError {
+pub(crate) enum LoggingError {
     /// The level is not a valid filter. [`Config`](crate::config::Config) rejects such levels.
     #[error("log.level: {0}")]
     Level(#[from] ParseError),
@@ -41,7 +41,7 @@ const WAITING_MAX: usize = 10_000;
 
 /// The logging of a running process. Dropping it flushes the queued lines, for at most one second.
 #[derive(Debug)]
-pub struct Logging {
+pub(crate) struct Logging {
     filter: reload::Handle<EnvFilter, Registry>,
     _writer: WorkerGuard,
 }
@@ -51,7 +51,7 @@ impl Logging {
     ///
     /// # Errors
     /// The level is not a valid filter, or logging is already set up.
-    pub fn start(log: &Log) -> Result<Logging, LoggingError> {
+    pub(crate) fn start(log: &Log) -> Result<Logging, LoggingError> {
         let (filter, handle) = reload::Layer::new(EnvFilter::try_new(&log.level)?);
         let (stderr, writer) = NonBlockingBuilder::default()
             .buffered_lines_limit(WAITING_MAX)
@@ -75,7 +75,7 @@ impl Logging {
     ///
     /// # Errors
     /// The level is not a valid filter, or the subscriber is gone.
-    pub fn set_level(&self, level: &str) -> Result<(), LoggingError> {
+    pub(crate) fn set_level(&self, level: &str) -> Result<(), LoggingError> {
         Ok(self.filter.reload(EnvFilter::try_new(level)?)?)
     }
 }

@@ -38,7 +38,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The connection to the service manager.
 #[derive(Debug)]
-pub struct Systemd {
+pub(crate) struct Systemd {
     is_present: bool,
     /// Whether READY was sent. RELOADING ends with another READY, which must not be the first.
     is_ready: AtomicBool,
@@ -49,14 +49,14 @@ pub struct Systemd {
 /// The driver calls [`ping`](Watchdog::ping) on every event loop iteration, and runs one at least every
 /// [`interval`](Watchdog::interval). If the driver hangs, systemd restarts the node.
 #[derive(Debug)]
-pub struct Watchdog {
+pub(crate) struct Watchdog {
     interval: Option<Duration>,
     pinged: Option<Instant>,
 }
 
 impl Systemd {
     /// The service manager that started this process, if one did.
-    pub fn from_environment() -> Systemd {
+    pub(crate) fn from_environment() -> Systemd {
         Systemd {
             is_present: std::env::var_os("NOTIFY_SOCKET").is_some(),
             is_ready: AtomicBool::new(false),
@@ -65,7 +65,7 @@ impl Systemd {
 
     /// Sends READY when the node first passes the check of `/readyz`. If it cannot, READY follows after a grace
     /// period, with a STATUS that gives the reason. Returns when the node is ready.
-    pub async fn announce(&self, node: &Node) {
+    pub(crate) async fn announce(&self, node: &Node) {
         const PAUSE_MIN: Duration = Duration::from_millis(20);
         if !self.is_present {
             return;
@@ -140,12 +140,12 @@ impl Systemd {
     }
 
     /// STATUS: one line for `systemctl status`.
-    pub fn status(&self, text: &str) {
+    pub(crate) fn status(&self, text: &str) {
         self.notify(&[NotifyState::Status(text)]);
     }
 
     /// Sends RELOADING, after SIGHUP.
-    pub fn reloading(&self) {
+    pub(crate) fn reloading(&self) {
         if self.is_ready.load(Ordering::Relaxed)
             && let Ok(now) = NotifyState::monotonic_usec_now()
         {
@@ -154,14 +154,14 @@ impl Systemd {
     }
 
     /// READY again, after [`reloading`](Systemd::reloading).
-    pub fn reloaded(&self) {
+    pub(crate) fn reloaded(&self) {
         if self.is_ready.load(Ordering::Relaxed) {
             self.notify(&[NotifyState::Ready]);
         }
     }
 
     /// Sends STOPPING with the reason.
-    pub fn stopping(&self, why: &str) {
+    pub(crate) fn stopping(&self, why: &str) {
         self.notify(&[NotifyState::Stopping, NotifyState::Status(why)]);
     }
 
@@ -189,7 +189,7 @@ impl Systemd {
 
 impl Watchdog {
     /// The watchdog that the service manager set on this process, if it did.
-    pub fn from_environment() -> Watchdog {
+    pub(crate) fn from_environment() -> Watchdog {
         Watchdog {
             interval: sd_notify::watchdog_enabled().map(|limit| limit / 2),
             pinged: None,
@@ -197,13 +197,13 @@ impl Watchdog {
     }
 
     /// The maximum time between calls of [`ping`](Watchdog::ping): half of `WatchdogSec=`. `None` without a watchdog.
-    pub fn interval(&self) -> Option<Duration> {
+    pub(crate) fn interval(&self) -> Option<Duration> {
         self.interval
     }
 
     /// Reports that the driver is alive. Cheap: a datagram is sent only if half of the interval has passed since the
     /// last one.
-    pub fn ping(&mut self, now: Instant) {
+    pub(crate) fn ping(&mut self, now: Instant) {
         let Some(interval) = self.interval else {
             return;
         };

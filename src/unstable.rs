@@ -10,17 +10,16 @@ pub mod base {
 }
 
 pub mod client {
-    #[cfg(feature = "fuzzing")]
+    #[cfg(any(test, feature = "fuzzing"))]
     pub use crate::client::fuzzing;
-    pub use crate::client::{Ends, Options, PasswordHash, Rule, Service};
     #[cfg(feature = "measuring")]
-    pub use crate::client::{measuring, serve_connection};
+    pub use crate::client::measuring;
+    pub use crate::client::{Ends, Options, PasswordHash, Rule, Service, serve_connection};
 }
 
 pub mod cmd {
-    #[cfg(feature = "measuring")]
     pub use crate::cmd::chart;
-    #[cfg(feature = "fuzzing")]
+    #[cfg(any(test, feature = "fuzzing"))]
     pub use crate::cmd::fuzzing;
     pub use crate::cmd::run;
 }
@@ -42,7 +41,7 @@ pub mod server {
 }
 
 pub mod transport {
-    #[cfg(feature = "fuzzing")]
+    #[cfg(any(test, feature = "fuzzing"))]
     pub use crate::transport::fuzzing;
     pub use crate::transport::{CallError, CallId, Claim, Event, Members, Profile, Refusal, Release, Report};
 }

@@ -21,7 +21,7 @@ use crate::net::Acceptor;
 
 /// Bounds on what clients may do.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// The maximum number of connections; more wait in the kernel's queue. Default 64.
     pub connections_max: usize,
     /// How long the node may take to reply. Default 1 s.

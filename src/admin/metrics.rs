@@ -27,7 +27,7 @@ const PREFIX: &str = "raftline";
 
 /// Counters and gauges that are read on each scrape.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
     /// Metrics with standard names, which have no prefix.
     standard: Registry,
@@ -38,7 +38,7 @@ struct Lazy<F>(&'static str, &'static str, F);
 
 impl Metrics {
     /// Creates a registry that has only the status metrics.
-    pub fn new() -> Metrics {
+    pub(crate) fn new() -> Metrics {
         Metrics {
             registry: Registry::with_prefix(PREFIX),
             standard: Registry::default(),
@@ -46,7 +46,7 @@ impl Metrics {
     }
 
     /// Adds a counter, exposed as `raftline_{name}_total`.
-    pub fn counter(
+    pub(crate) fn counter(
         &mut self,
         name: &'static str,
         help: &'static str,
@@ -57,7 +57,7 @@ impl Metrics {
     }
 
     /// Adds a gauge, exposed as `raftline_{name}`.
-    pub fn gauge(
+    pub(crate) fn gauge(
         &mut self,
         name: &'static str,
         help: &'static str,
@@ -127,7 +127,7 @@ impl Metrics {
     }
 
     /// Adds the write latencies, exposed as the histogram `raftline_write_stage_seconds` with the label `stage`.
-    pub fn stages(&mut self, stages: Arc<Stages>) {
+    pub(crate) fn stages(&mut self, stages: Arc<Stages>) {
         self.registry.register_collector(Box::new(StageCollector(stages)));
     }
 
@@ -146,7 +146,7 @@ impl Metrics {
     ///
     /// # Errors
     /// A metric could not be written.
-    pub fn page(&self, status: &Status) -> Result<String, fmt::Error> {
+    pub(crate) fn page(&self, status: &Status) -> Result<String, fmt::Error> {
         let mut page = String::new();
         text::encode_registry(&mut page, &status_metrics(status))?;
         text::encode_registry(&mut page, &self.registry)?;

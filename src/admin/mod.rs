@@ -12,7 +12,7 @@ mod ready;
 pub(crate) mod reply;
 
 pub(crate) use http::serve_node;
-pub use listener::Options;
+pub(crate) use listener::Options;
 pub(crate) use listener::{Routes, serve_routes};
-pub use metrics::Metrics;
-pub use ready::probe;
+pub(crate) use metrics::Metrics;
+pub(crate) use ready::probe;

@@ -9,7 +9,7 @@ use crate::node::{Node, Outcome, ReadMode, Task};
 
 /// Why a node cannot serve linearizable reads at the moment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotReady {
+pub(crate) enum NotReady {
     /// The read was rejected.
     #[error("a quorum read was rejected: {0}")]
     Refused(kv::Error),
@@ -28,7 +28,7 @@ pub enum NotReady {
 ///
 /// # Errors
 /// The node cannot serve such reads now.
-pub async fn probe(node: &Node, patience: Duration) -> Result<(), NotReady> {
+pub(crate) async fn probe(node: &Node, patience: Duration) -> Result<(), NotReady> {
     let read = node.ask(Task::barrier(ReadMode::Quorum));
     match timeout(patience, read).await {
         Err(_) => Err(NotReady::Late(patience)),

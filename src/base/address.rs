@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// Whether this is `host:port` with a port of at least `port_min`; the host is a name, an IPv4 address, or an IPv6
 /// address in brackets.
-pub fn is_address(text: &str, port_min: u16) -> bool {
+pub(crate) fn is_address(text: &str, port_min: u16) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;
     };
@@ -39,14 +39,14 @@ pub(crate) fn split_address(address: &str) -> (&str, &str) {
 }
 
 /// Whether the host is `0.0.0.0` or `[::]`, which one can listen on but not connect to.
-pub fn is_unspecified(text: &str) -> bool {
+pub(crate) fn is_unspecified(text: &str) -> bool {
     text.parse::<SocketAddr>()
         .is_ok_and(|address| address.ip().is_unspecified())
 }
 
 /// Whether listeners on both addresses would conflict: they have the same port, and the hosts are equal or one is a
 /// wildcard that covers the other. `0.0.0.0` covers IPv4, and `[::]` covers all addresses. Port 0 never conflicts.
-pub fn collide(one: &str, other: &str) -> bool {
+pub(crate) fn collide(one: &str, other: &str) -> bool {
     let port = |text: &str| text.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     let is_ipv6 = |text: &str| text.starts_with('[');
     let covers = |one, other| is_unspecified(one) && (is_ipv6(one) || !is_ipv6(other));

@@ -13,7 +13,7 @@ const BLOCK: usize = 128;
 /// No block is empty. Only the first and the last may have fewer than `BLOCK` elements. Dropping elements from the
 /// first block does not move its end.
 #[derive(Clone, Debug)]
-pub struct Blocks<T> {
+pub(crate) struct Blocks<T> {
     blocks: VecDeque<VecDeque<T>>,
     /// How many elements of the first block were dropped; less than `BLOCK`.
     dropped: usize,
@@ -32,12 +32,12 @@ impl<T> Default for Blocks<T> {
 
 impl<T> Blocks<T> {
     /// The number of elements.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Whether the queue is empty.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
@@ -49,19 +49,19 @@ impl<T> Blocks<T> {
     }
 
     /// Returns the element at a position, if there is one.
-    pub fn get(&self, position: usize) -> Option<&T> {
+    pub(crate) fn get(&self, position: usize) -> Option<&T> {
         let (block, slot) = self.locate(position);
         self.blocks.get(block)?.get(slot)
     }
 
     /// The last element.
-    pub fn back(&self) -> Option<&T> {
+    pub(crate) fn back(&self) -> Option<&T> {
         self.blocks.back()?.back()
     }
 
     /// Appends an element.
     #[inline]
-    pub fn push_back(&mut self, element: T) {
+    pub(crate) fn push_back(&mut self, element: T) {
         let (block, _) = self.locate(self.len);
         if block == self.blocks.len() {
             self.blocks.push_back(VecDeque::with_capacity(BLOCK));
@@ -73,7 +73,7 @@ impl<T> Blocks<T> {
     }
 
     /// Drops everything from this position on.
-    pub fn truncate(&mut self, len: usize) {
+    pub(crate) fn truncate(&mut self, len: usize) {
         if len >= self.len {
             return;
         }
@@ -87,7 +87,7 @@ impl<T> Blocks<T> {
     }
 
     /// Drops up to `count` elements from the front.
-    pub fn drop_front(&mut self, count: usize) {
+    pub(crate) fn drop_front(&mut self, count: usize) {
         let count = count.min(self.len);
         let (block, slot) = self.locate(count);
         self.blocks.drain(..block.min(self.blocks.len()));
@@ -110,7 +110,7 @@ impl<T> Blocks<T> {
 
     /// Iterates over the elements from this position on.
     #[cfg(test)]
-    pub fn iter_from(&self, position: usize) -> impl Iterator<Item = &T> {
+    pub(crate) fn iter_from(&self, position: usize) -> impl Iterator<Item = &T> {
         let (block, slot) = self.locate(position);
         self.blocks
             .range(block.min(self.blocks.len())..)
@@ -139,7 +139,7 @@ impl<T> Blocks<T> {
 
     /// Returns the position of the first element for which `is_before` is false. All elements for which it is true must
     /// come first.
-    pub fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> usize {
+    pub(crate) fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> usize {
         let whole = |block: &VecDeque<T>| block.back().is_some_and(&is_before);
         let block = self.blocks.partition_point(whole);
         let Some(partly) = self.blocks.get(block) else {

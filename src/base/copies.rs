@@ -8,13 +8,13 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Packs copies into large buffers without gaps, so that one allocation serves hundreds of them. Each copy keeps its
 /// whole buffer alive. Also exported as `Copies`.
 #[derive(Clone, Debug, Default)]
-pub struct ByteArena {
+pub(crate) struct ByteArena {
     buffer: BytesMut,
 }
 
 impl ByteArena {
     /// Copies `bytes`. A string that would fill a large part of a buffer gets its own allocation.
-    pub fn copy(&mut self, bytes: &[u8]) -> Bytes {
+    pub(crate) fn copy(&mut self, bytes: &[u8]) -> Bytes {
         if bytes.len() > BUFFER_BYTES / 8 {
             return Bytes::copy_from_slice(bytes);
         }
@@ -27,7 +27,7 @@ impl ByteArena {
 
     /// Prepares `bytes` for long-term storage. A short string is copied, because it may be a small part of a receive
     /// buffer and would keep all of it alive. A long one is most of its buffer, and is returned unchanged.
-    pub fn keep(&mut self, bytes: Bytes) -> Bytes {
+    pub(crate) fn keep(&mut self, bytes: Bytes) -> Bytes {
         if bytes.len() < BUFFER_BYTES / 2 {
             self.copy(&bytes)
         } else {

@@ -7,7 +7,7 @@
 
 /// Splits the input into chunks whose length is given by the first byte, where 0 means one chunk. Also returns the
 /// input without that byte.
-pub fn pieces(data: &[u8]) -> (impl Iterator<Item = &[u8]> + Clone, &[u8]) {
+pub(crate) fn pieces(data: &[u8]) -> (impl Iterator<Item = &[u8]> + Clone, &[u8]) {
     let (piece, input) = data
         .split_first()
         .map_or((0, data), |(first, rest)| (*first, rest));
@@ -19,7 +19,7 @@ pub fn pieces(data: &[u8]) -> (impl Iterator<Item = &[u8]> + Clone, &[u8]) {
 }
 
 /// Splits the input into parts, each with a two-byte big-endian length prefix. The last part may be truncated.
-pub fn parts(mut data: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn parts(mut data: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (len, rest) = data.split_first_chunk::<2>()?;
         let len = usize::from(u16::from_be_bytes(*len)).min(rest.len());

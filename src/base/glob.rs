@@ -12,7 +12,7 @@ use std::task::Poll;
 
 /// A compiled pattern.
 #[derive(Clone, Debug)]
-pub struct Glob {
+pub(crate) struct Glob {
     tokens: Vec<Token>,
     /// The minimum length of a matching text: one byte for each token that is not a star.
     min_len: usize,
@@ -73,7 +73,7 @@ impl Steps {
 
 impl Glob {
     /// Compiles a pattern. Every byte string is valid.
-    pub fn new(pattern: &[u8]) -> Glob {
+    pub(crate) fn new(pattern: &[u8]) -> Glob {
         let mut tokens = Vec::with_capacity(pattern.len().min(64));
         let mut rest = pattern;
         while let Some(&first) = rest.split_off_first() {
@@ -92,7 +92,7 @@ impl Glob {
     }
 
     /// Whether the whole text matches.
-    pub fn matches(&self, text: &[u8]) -> bool {
+    pub(crate) fn matches(&self, text: &[u8]) -> bool {
         self.run(text, &mut Progress::default(), || true) == Poll::Ready(true)
     }
 
@@ -173,7 +173,7 @@ impl Glob {
     }
 
     /// The bytes that every matching text begins with.
-    pub fn prefix(&self) -> Vec<u8> {
+    pub(crate) fn prefix(&self) -> Vec<u8> {
         let bytes = self.tokens.iter().map_while(|token| match token {
             Token::Byte(byte) => Some(*byte),
             _ => None,

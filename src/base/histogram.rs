@@ -14,7 +14,7 @@ const BUCKETS: usize = ((u64::BITS - DIVISIONS_BITS + 1) as usize) << DIVISIONS_
 
 /// Counts values in buckets whose width grows with the value. It always takes 4 KiB, and starts empty.
 #[derive(Debug)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     buckets: Box<[AtomicU64]>,
     sum: AtomicU64,
 }
@@ -30,7 +30,7 @@ impl Default for Histogram {
 
 impl Histogram {
     /// Records `n` occurrences of a value.
-    pub fn record_n(&self, value: u64, n: u64) {
+    pub(crate) fn record_n(&self, value: u64, n: u64) {
         if let Some(bucket) = self.buckets.get(bucket_of(value))
             && n > 0
         {
@@ -40,7 +40,7 @@ impl Histogram {
     }
 
     /// Returns the current counts. Concurrent updates may be partly included.
-    pub fn read(&self) -> Distribution {
+    pub(crate) fn read(&self) -> Distribution {
         let counts = self.buckets.iter().enumerate().filter_map(|(bucket, count)| {
             let count = count.load(Ordering::Relaxed);
             (count > 0).then(|| (greatest_in(bucket), count))

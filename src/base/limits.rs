@@ -74,7 +74,7 @@ pub(crate) const PROXY_STATE_MAX_BYTES: usize = 32 << 20;
 pub(crate) const PROXY_PATIENCE_MS: u64 = 15_000;
 
 /// The maximum size of the writes that wait to reach the leader.
-pub const PARKED_MAX_BYTES: usize = 2 * VALUE_MAX_BYTES;
+pub(crate) const PARKED_MAX_BYTES: usize = 2 * VALUE_MAX_BYTES;
 
 /// How far moves may grow a full state, by creating their destination keys.
 pub(crate) const NEW_NAMES_MAX_BYTES: u64 = 256 << 10;

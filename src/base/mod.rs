@@ -1,27 +1,27 @@
 //! Small utilities, which do no I/O except in `platform`. Every layer may use them, and they depend on no other layer.
 
-pub mod address;
+pub(crate) mod address;
 pub(crate) mod backoff;
-pub mod blocks;
-pub mod copies;
-pub mod counter;
+pub(crate) mod blocks;
+pub(crate) mod copies;
+pub(crate) mod counter;
 pub(crate) mod defragment;
 pub mod escape;
 #[cfg(any(test, feature = "fuzzing"))]
-pub mod fuzzing;
+pub(crate) mod fuzzing;
 pub(crate) mod gaps;
-pub mod glob;
-pub mod histogram;
+pub(crate) mod glob;
+pub(crate) mod histogram;
 pub(crate) mod limits;
 #[cfg(feature = "mutants")]
 pub mod mutant;
-pub mod platform;
+pub(crate) mod platform;
 pub mod rng;
 pub(crate) mod rope;
 pub(crate) mod sequence;
 pub(crate) mod slot;
 pub(crate) mod text;
-pub mod tree;
+pub(crate) mod tree;
 pub mod units;
 pub(crate) mod words;
 

@@ -246,7 +246,7 @@ impl<K: Headed, V: Clone> Tree<K, V> {
 
 /// Prefetches the memory that `read` accesses for each item. A processor looks about 200 instructions ahead, so it
 /// overlaps many cache misses only in a loop that does nothing else.
-pub fn fetch<T>(items: &[T], read: impl Fn(&T) -> u64) {
+pub(crate) fn fetch<T>(items: &[T], read: impl Fn(&T) -> u64) {
     black_box(items.iter().fold(0, |all, item| all ^ read(item)));
 }
 

@@ -40,7 +40,7 @@ mod service;
 mod testing;
 
 pub(crate) use acl::auth::PasswordPolicy;
-pub use acl::auth::User;
+pub(crate) use acl::auth::User;
 pub(crate) use acl::changes::declare_user;
 pub(crate) use acl::exact::exact_rules;
 pub(crate) use acl::migration::{changed_rights, gained_rights};

@@ -234,7 +234,7 @@ impl Storage {
 }
 
 /// The default and maximum value of `limits.max_request`.
-pub const REQUEST_MAX_BYTES: u64 = crate::base::limits::REQUEST_MAX_BYTES as u64;
+pub(crate) const REQUEST_MAX_BYTES: u64 = crate::base::limits::REQUEST_MAX_BYTES as u64;
 
 /// `[limits]`.
 #[derive(Clone, Debug, PartialEq)]

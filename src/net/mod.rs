@@ -29,7 +29,7 @@ use crate::base::{lock, platform};
 
 pub(crate) use dns::{Endpoint, Resolver, slow_lookup};
 pub(crate) use send_queue::SendQueue;
-pub use tls::{Stream, Tls, TlsClient, TlsError, TlsFiles};
+pub(crate) use tls::{Stream, Tls, TlsClient, TlsError, TlsFiles};
 
 /// How many connections may wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -46,7 +46,7 @@ pub(crate) const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALH
 /// A failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {error}")]
-pub struct ListenError {
+pub(crate) struct ListenError {
     /// The address as it was given.
     pub address: String,
     /// The operating system's error.
@@ -55,7 +55,7 @@ pub struct ListenError {
 
 /// Listens on `host:port`, where port 0 picks a free port. If the name has several addresses, the first IPv4 address is
 /// preferred. The port can be reused while connections of an earlier process linger (SO_REUSEADDR).
-pub async fn listen(address: &str) -> Result<TcpListener, ListenError> {
+pub(crate) async fn listen(address: &str) -> Result<TcpListener, ListenError> {
     let failed = |error| ListenError {
         address: address.to_owned(),
         error,
@@ -90,7 +90,7 @@ pub(crate) fn listen_on(address: SocketAddr, is_exact: bool) -> io::Result<TcpLi
 
 /// The TCP options of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SocketOptions {
+pub(crate) struct SocketOptions {
     /// The idle time before the first keepalive probe (SO_KEEPALIVE), and the interval between probes. Three failed
     /// probes close the connection. At least 1 s.
     pub keepalive: Duration,
@@ -104,7 +104,7 @@ pub struct SocketOptions {
 
 impl SocketOptions {
     /// Sets the options, and TCP_NODELAY.
-    pub fn apply(&self, stream: &TcpStream) -> io::Result<()> {
+    pub(crate) fn apply(&self, stream: &TcpStream) -> io::Result<()> {
         self.apply_with_interval(stream, self.keepalive)
     }
 
@@ -125,7 +125,7 @@ impl SocketOptions {
 
 /// Whether the error means that the peer's kernel closed the connection, as it does when the peer's process exits. A
 /// timeout, by contrast, says nothing about that process.
-pub fn is_closed_by_peer(error: &io::Error) -> bool {
+pub(crate) fn is_closed_by_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(
         error.kind(),
@@ -178,7 +178,7 @@ impl Sockets {
 
 /// A listener that counts its open connections.
 #[derive(Debug)]
-pub struct Acceptor {
+pub(crate) struct Acceptor {
     sockets: Sockets,
     slots: Arc<Semaphore>,
     connections_max: usize,
@@ -187,7 +187,7 @@ pub struct Acceptor {
 
 /// An accepted connection.
 #[derive(Debug)]
-pub struct Accepted {
+pub(crate) struct Accepted {
     /// The connection.
     pub stream: TcpStream,
     /// The remote address.
@@ -199,13 +199,13 @@ pub struct Accepted {
 
 /// Counts one connection against an [`Acceptor`]'s limit until it is dropped.
 #[derive(Debug)]
-pub struct Slot {
+pub(crate) struct Slot {
     _permit: OwnedSemaphorePermit,
 }
 
 impl Acceptor {
     /// Accepts from `listener`, with at most `connections_max` open at a time.
-    pub fn new(listener: TcpListener, connections_max: usize) -> Acceptor {
+    pub(crate) fn new(listener: TcpListener, connections_max: usize) -> Acceptor {
         Acceptor::over(listener.into(), connections_max)
     }
 
@@ -222,12 +222,12 @@ impl Acceptor {
     }
 
     /// How many connections are open.
-    pub fn open(&self) -> usize {
+    pub(crate) fn open(&self) -> usize {
         self.connections_max - self.slots.available_permits()
     }
 
     /// Waits for the next connection. Logs errors and retries after a pause. Cancel safe.
-    pub async fn accept(&self) -> Accepted {
+    pub(crate) async fn accept(&self) -> Accepted {
         loop {
             match poll_fn(|cx| self.sockets.poll_accept(cx)).await {
                 Ok((stream, from)) => {
@@ -254,7 +254,7 @@ impl Acceptor {
 
 /// A rate limit that allows ten log lines per five seconds and counts the suppressed ones.
 #[derive(Debug, Default)]
-pub struct LogLimit {
+pub(crate) struct LogLimit {
     state: Mutex<LogCounts>,
 }
 
@@ -271,7 +271,7 @@ impl LogLimit {
     const LINES: u32 = 10;
 
     /// Returns `Some` if the line may be logged, with the number of lines suppressed since the last one.
-    pub fn allow(&self) -> Option<u64> {
+    pub(crate) fn allow(&self) -> Option<u64> {
         let mut state = lock(&self.state);
         let now = Instant::now();
         if state

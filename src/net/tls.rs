@@ -183,14 +183,14 @@ impl fmt::Debug for Tls {
 
 /// The TLS configuration of a tool that connects to nodes.
 #[derive(Clone)]
-pub struct TlsClient(TlsConnector);
+pub(crate) struct TlsClient(TlsConnector);
 
 impl TlsClient {
     /// Trusts the CAs in `ca`. `identity` is the certificate and key to present if the server requests one.
     ///
     /// # Errors
     /// A file cannot be used.
-    pub fn load(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<TlsClient, TlsError> {
+    pub(crate) fn load(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<TlsClient, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsError::new("ca", ca, error))?
@@ -231,7 +231,7 @@ impl TlsClient {
     ///
     /// # Errors
     /// See [`Tls::accept`].
-    pub async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<Stream> {
+    pub(crate) async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<Stream> {
         let stream = self
             .0
             .connect(server_name(address)?, stream)

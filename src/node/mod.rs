@@ -41,10 +41,8 @@ mod snapshot;
 
 #[cfg(test)]
 pub(crate) use self::{api::Versions, api::Views, feeds::Feeds, runtime::reply_loading, scripts::effects_of};
-pub use api::{
-    Answer, Answers, HeldView, Member, MemberProgress, MembershipChange, Outcome, ReadMode, Role, Stage,
-    Stages, Stamp, Status,
-};
+pub use api::{Answer, MembershipChange, Outcome, ReadMode, Stamp};
+pub(crate) use api::{Answers, HeldView, Member, MemberProgress, Role, Stage, Stages, Status};
 pub(crate) use api::{
     Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Protection, RedisMode, Rescue, Resources,
 };
@@ -69,9 +67,9 @@ pub use replica::Replica;
 pub(crate) use runtime::{
     CensusCall, Faults, announce_leader, is_stopping, link_shards, share_cluster_clients,
 };
-pub use runtime::{
-    Loaded, Node, NodeError, Options, Pulse, Queue, persist_batch, run, stopping, yield_to_requests,
-};
+pub use runtime::{Loaded, Node, Queue, persist_batch, yield_to_requests};
+pub(crate) use runtime::{NodeError, Options, Pulse, run, stopping};
 pub(crate) use scripts::{Report, ServerRequest, is_known_to_scripts, script_reruns};
-pub use snapshot::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};
+pub use snapshot::{Filled, Incoming, Outgoing, Stored, write_snapshot};
+pub(crate) use snapshot::{SnapshotError, read_snapshot};
 pub(crate) use snapshot::{Summary, has_skipped, index_at, seed_state};

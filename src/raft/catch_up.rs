@@ -37,7 +37,7 @@ pub struct CatchUpStatus {
 
 impl CatchUp {
     /// Starts the first round.
-    pub fn new(last_index: Index, now: Ticks) -> CatchUp {
+    pub(crate) fn new(last_index: Index, now: Ticks) -> CatchUp {
         CatchUp {
             round_end: last_index,
             round_began: now,
@@ -47,7 +47,7 @@ impl CatchUp {
     }
 
     /// Starts the next round if the learner has completed the current one.
-    pub fn observe(&mut self, match_index: Index, last_index: Index, now: Ticks) {
+    pub(crate) fn observe(&mut self, match_index: Index, last_index: Index, now: Ticks) {
         if match_index >= self.round_end {
             *self = CatchUp {
                 last_round_ms: Some(now.since(self.round_began)),
@@ -58,13 +58,13 @@ impl CatchUp {
     }
 
     /// Whether both the last round and the current one are shorter than an election timeout.
-    pub fn is_caught_up(&self, now: Ticks, election_timeout_ms: u64) -> bool {
+    pub(crate) fn is_caught_up(&self, now: Ticks, election_timeout_ms: u64) -> bool {
         let is_short = |ms: u64| ms < election_timeout_ms;
         self.last_round_ms.is_some_and(is_short) && is_short(now.since(self.round_began))
     }
 
     /// Reports progress for a learner that is `lacks` entries behind.
-    pub fn status(&self, lacks: u64, now: Ticks, election_timeout_ms: u64) -> CatchUpStatus {
+    pub(crate) fn status(&self, lacks: u64, now: Ticks, election_timeout_ms: u64) -> CatchUpStatus {
         let is_caught_up = self.is_caught_up(now, election_timeout_ms);
         CatchUpStatus {
             lacks,

@@ -93,7 +93,7 @@ struct Request {
 
 impl Holding {
     /// Records the response to the ReadIndex request with this ID. IDs rise, so a higher one was sent later.
-    pub fn on_confirmed(&mut self, read_id: u64) {
+    pub(crate) fn on_confirmed(&mut self, read_id: u64) {
         if let Some(request) = &mut self.request {
             request.is_confirmed |= read_id > request.id;
         }

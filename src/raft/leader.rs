@@ -68,13 +68,13 @@ impl Leader {
     }
 
     /// Whether the target of a transfer is still catching up.
-    pub fn awaits_successor(&self, now: Ticks) -> bool {
+    pub(crate) fn awaits_successor(&self, now: Ticks) -> bool {
         self.transfer
             .is_some_and(|transfer| !transfer.is_sent && now < transfer.deadline)
     }
 
     /// When this leader's next timer expires.
-    pub fn deadline(&self, now: Ticks, last_index: Index) -> Ticks {
+    pub(crate) fn deadline(&self, now: Ticks, last_index: Index) -> Ticks {
         let pauses = self
             .progress
             .values()

@@ -37,7 +37,7 @@ pub(super) struct Promise {
 
 impl Promise {
     /// What a server that has just started may have promised.
-    pub fn forgotten(until: Ticks) -> Promise {
+    pub(crate) fn forgotten(until: Ticks) -> Promise {
         Promise {
             until,
             ..Promise::default()
@@ -64,7 +64,7 @@ pub(super) struct Lease {
 
 impl Lease {
     /// Creates a lease that is not yet held.
-    pub fn new(promised_ms: u64) -> Lease {
+    pub(crate) fn new(promised_ms: u64) -> Lease {
         Lease {
             promised_ms,
             started: VecDeque::new(),
@@ -76,7 +76,7 @@ impl Lease {
     }
 
     /// Records the start of a round.
-    pub fn round_started(&mut self, round: u64, now: Ticks) {
+    pub(crate) fn round_started(&mut self, round: u64, now: Ticks) {
         while let Some((_, began)) = self.started.front()
             && now.since(*began) >= self.promised_ms
         {
@@ -86,18 +86,18 @@ impl Lease {
     }
 
     /// Discards all promises.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.started.clear();
         self.held_from = None;
     }
 
     /// Disables the promised lease for the rest of the term.
-    pub fn revoke(&mut self) {
+    pub(crate) fn revoke(&mut self) {
         self.is_revoked = true;
     }
 
     /// When the latest tracked round up to this one began.
-    pub fn start_of(&self, round: u64) -> Option<Ticks> {
+    pub(crate) fn start_of(&self, round: u64) -> Option<Ticks> {
         let count = self.started.partition_point(|(started, _)| *started <= round);
         self.started.get(count.checked_sub(1)?).map(|(_, began)| *began)
     }

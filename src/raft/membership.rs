@@ -7,7 +7,7 @@ use super::types::{Index, Membership, NodeId, SnapshotHeader};
 
 /// The memberships of the log, oldest first: one that is committed, and those that may still be replaced.
 #[derive(Clone, Debug)]
-pub struct Memberships {
+pub(crate) struct Memberships {
     /// Never empty; indexes grow.
     history: Vec<(Index, Membership)>,
     version: u64,
@@ -15,7 +15,7 @@ pub struct Memberships {
 
 impl Memberships {
     /// Begins with the membership at `index`: of the snapshot, or of the bootstrap (index 0).
-    pub fn new(index: Index, membership: Membership) -> Memberships {
+    pub(crate) fn new(index: Index, membership: Membership) -> Memberships {
         Memberships {
             history: vec![(index, membership)],
             version: 0,
@@ -23,24 +23,24 @@ impl Memberships {
     }
 
     /// The membership in effect.
-    pub fn latest(&self) -> &Membership {
+    pub(crate) fn latest(&self) -> &Membership {
         // The history is never empty; an empty membership decides nothing and so is safe.
         static NONE: Membership = Membership::NONE;
         self.history.last().map_or(&NONE, |(_, membership)| membership)
     }
 
     /// The index of the entry that brought the membership in effect; 0 for the bootstrap membership.
-    pub fn latest_index(&self) -> Index {
+    pub(crate) fn latest_index(&self) -> Index {
         self.history.last().map_or(Index(0), |(index, _)| *index)
     }
 
     /// A counter that changes whenever the membership may have changed, even at the same index.
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
     /// The newest membership that includes this server, among the last committed one and all uncommitted ones.
-    pub fn newest_with(&self, id: NodeId, commit_index: Index) -> Option<&Membership> {
+    pub(crate) fn newest_with(&self, id: NodeId, commit_index: Index) -> Option<&Membership> {
         let is_old = |(at, _): &(Index, Membership)| *at <= commit_index;
         let committed = self.history.iter().rposition(is_old).unwrap_or(0);
         let mut newest_first = self.history.iter().skip(committed).rev();
@@ -49,20 +49,20 @@ impl Memberships {
     }
 
     /// Whether any retained membership up to `index` includes this server.
-    pub fn had(&self, id: NodeId, index: Index) -> bool {
+    pub(crate) fn had(&self, id: NodeId, index: Index) -> bool {
         let mut before = self.history.iter().take_while(|(at, _)| *at <= index);
         before.any(|(_, membership)| membership.contains(id))
     }
 
     /// The membership in effect at `index` and the index of its entry, if still retained.
-    pub fn at(&self, index: Index) -> Option<(Index, &Membership)> {
+    pub(crate) fn at(&self, index: Index) -> Option<(Index, &Membership)> {
         let found = self.history.iter().rev().find(|(at, _)| *at <= index);
         found.map(|(at, membership)| (*at, membership))
     }
 
     /// Replaces the memberships that a snapshot covers with the snapshot's. Later ones are kept only if the log after
     /// the snapshot is.
-    pub fn install(&mut self, header: &SnapshotHeader, log_stays: bool) {
+    pub(crate) fn install(&mut self, header: &SnapshotHeader, log_stays: bool) {
         self.history
             .retain(|(at, _)| log_stays && *at > header.last.index);
         self.history
@@ -71,7 +71,7 @@ impl Memberships {
     }
 
     /// Whether the log or the snapshot names the membership in effect; `false` for the bootstrap membership.
-    pub fn is_recorded(&self) -> bool {
+    pub(crate) fn is_recorded(&self) -> bool {
         self.history.last().is_some_and(|(index, _)| *index > Index(0))
     }
 
@@ -84,14 +84,14 @@ impl Memberships {
     }
 
     /// Records an appended membership entry.
-    pub fn append(&mut self, index: Index, membership: Membership) {
+    pub(crate) fn append(&mut self, index: Index, membership: Membership) {
         self.truncate(index);
         self.history.push((index, membership));
         self.version += 1;
     }
 
     /// Reverts the memberships from `index` on, after log truncation.
-    pub fn truncate(&mut self, index: Index) {
+    pub(crate) fn truncate(&mut self, index: Index) {
         while self.history.len() > 1 && self.history.last().is_some_and(|(at, _)| *at >= index) {
             self.history.pop();
             self.version += 1;
@@ -99,7 +99,7 @@ impl Memberships {
     }
 
     /// Drops the memberships superseded at `index`, which is committed. No earlier snapshot may be taken afterwards.
-    pub fn commit(&mut self, index: Index) {
+    pub(crate) fn commit(&mut self, index: Index) {
         let committed = self.history.iter().rposition(|(at, _)| *at <= index).unwrap_or(0);
         self.history.drain(..committed);
     }

@@ -21,7 +21,7 @@ use super::types::{EntryId, Index, SnapshotHeader, Ticks};
 ///
 /// Invariants: `match_index < next_index`, and `match_index` never decreases, even if responses are reordered.
 #[derive(Clone, Debug)]
-pub struct Progress {
+pub(crate) struct Progress {
     /// The greatest index up to which the follower is known to hold the leader's log durably; in
     /// `[0, last_index]`.
     pub match_index: Index,
@@ -61,7 +61,7 @@ pub struct Progress {
 
 /// How entries are sent to a follower.
 #[derive(Clone, Debug)]
-pub enum State {
+pub(crate) enum State {
     /// The match point is unknown, so one request is sent at a time.
     Probe {
         /// The request in flight, or all pipelined requests as one if they have timed out.
@@ -91,7 +91,7 @@ impl State {
 /// Chunks are pipelined in order, and each response names the next one expected. `next_chunk` stays within `[acked,
 /// acked + MAX_CHUNKS_IN_FLIGHT]`.
 #[derive(Clone, Debug)]
-pub struct SnapshotTransfer {
+pub(crate) struct SnapshotTransfer {
     /// The snapshot.
     pub header: SnapshotHeader,
     /// The number of chunks that the follower has stored.
@@ -133,7 +133,7 @@ const MAX_CHUNKS_IN_FLIGHT: u64 = 48;
 
 /// An AppendEntries in flight.
 #[derive(Clone, Copy, Debug)]
-pub struct Sent {
+pub(crate) struct Sent {
     /// Its number.
     pub sequence: u64,
     /// Its last entry.
@@ -164,7 +164,7 @@ const THROTTLED_MAX_REQUESTS: usize = 2;
 
 impl Progress {
     /// Creates the state for a follower whose log is unknown, to be probed at `next_index`.
-    pub fn new(next_index: Index, session: u64, now: Ticks) -> Progress {
+    pub(crate) fn new(next_index: Index, session: u64, now: Ticks) -> Progress {
         Progress {
             match_index: Index(0),
             next_index,
@@ -194,13 +194,13 @@ impl Progress {
     }
 
     /// Returns to probing after a rejection, timeout or reconnect.
-    pub fn probe_from(&mut self, next_index: Index) {
+    pub(crate) fn probe_from(&mut self, next_index: Index) {
         self.next_index = next_index.max(self.match_index.next());
         self.state = State::PROBE;
     }
 
     /// Records a response. If it ends a silence, the backoff is reset.
-    pub fn record_response(&mut self, now: Ticks, silence_ms: u64) {
+    pub(crate) fn record_response(&mut self, now: Ticks, silence_ms: u64) {
         if let State::Probe { retries, .. } = &mut self.state
             && now.since(self.last_response) >= silence_ms
         {
@@ -211,7 +211,7 @@ impl Progress {
     }
 
     /// How long the requests in flight may make no progress. Repeated delivery checks back off.
-    pub fn timeout_ms(&self, options: &Options) -> u64 {
+    pub(crate) fn timeout_ms(&self, options: &Options) -> u64 {
         let retries = match &self.state {
             State::Probe { retries, .. } => *retries,
             State::Replicate { .. } => return options.election_timeout_ms,
@@ -225,7 +225,7 @@ impl Progress {
     }
 
     /// Stops sending entries until the follower responds. Returns the last index in flight, for a delivery check.
-    pub fn time_out(&mut self, now: Ticks) -> Option<Index> {
+    pub(crate) fn time_out(&mut self, now: Ticks) -> Option<Index> {
         let (sent, retries) = match &self.state {
             State::Probe { outstanding, retries } => ((*outstanding)?, retries.saturating_add(1)),
             State::Replicate { inflight } => {
@@ -242,7 +242,7 @@ impl Progress {
 
     /// Handles a rejection if it is that of a delivery check for the requests in flight. The backoff continues, because
     /// a follower without capacity drops every copy.
-    pub fn on_check_rejected(&mut self, rejected: u64) {
+    pub(crate) fn on_check_rejected(&mut self, rejected: u64) {
         match &mut self.state {
             State::Probe { outstanding, .. } => _ = outstanding.take_if(|sent| sent.sequence < rejected),
             State::Replicate { .. } => {}
@@ -255,7 +255,7 @@ impl Progress {
     }
 
     /// Treats requests in flight as lost: repeats the probe, or probes from the known match point.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         match self.state {
             State::Probe { .. } => self.probe_from(self.next_index),
             State::Replicate { .. } => self.probe_from(self.match_index.next()),
@@ -264,12 +264,12 @@ impl Progress {
     }
 
     /// Switches to sending a snapshot, because the entries after `match_index` are compacted.
-    pub fn send_snapshot(&mut self, header: SnapshotHeader, now: Ticks) {
+    pub(crate) fn send_snapshot(&mut self, header: SnapshotHeader, now: Ticks) {
         self.state = State::Snapshot(Box::new(SnapshotTransfer::new(header, now)));
     }
 
     /// The snapshot transfer in progress.
-    pub fn snapshot_transfer(&self) -> Option<&SnapshotTransfer> {
+    pub(crate) fn snapshot_transfer(&self) -> Option<&SnapshotTransfer> {
         match &self.state {
             State::Snapshot(transfer) => Some(transfer),
             State::Probe { .. } | State::Replicate { .. } => None,
@@ -277,7 +277,7 @@ impl Progress {
     }
 
     /// The snapshot transfer in progress, mutably.
-    pub fn snapshot_transfer_mut(&mut self) -> Option<&mut SnapshotTransfer> {
+    pub(crate) fn snapshot_transfer_mut(&mut self) -> Option<&mut SnapshotTransfer> {
         match &mut self.state {
             State::Snapshot(transfer) => Some(transfer),
             State::Probe { .. } | State::Replicate { .. } => None,
@@ -285,7 +285,7 @@ impl Progress {
     }
 
     /// Records that the follower has everything up to `index` durably, from entries or a snapshot.
-    pub fn advance_match_index(&mut self, index: Index) {
+    pub(crate) fn advance_match_index(&mut self, index: Index) {
         let greatest = self.match_index.max(index);
         if greatest > self.match_index {
             self.grew_at = self.last_response;
@@ -296,7 +296,7 @@ impl Progress {
 
     /// Ends the transfer once the follower has the snapshot. Replication resumes if the log, which starts after `base`,
     /// has the next entry.
-    pub fn end_snapshot(&mut self, base: Index) {
+    pub(crate) fn end_snapshot(&mut self, base: Index) {
         let Some(last) = self.snapshot_transfer().map(SnapshotTransfer::last) else {
             return;
         };
@@ -313,7 +313,7 @@ impl Progress {
 
     /// Abandons a stalled transfer if the log no longer continues from its snapshot, since the follower would need a
     /// newer one anyway.
-    pub fn leave_snapshot_before(&mut self, base: Index) {
+    pub(crate) fn leave_snapshot_before(&mut self, base: Index) {
         if self
             .snapshot_transfer()
             .is_some_and(|transfer| transfer.is_probing && transfer.last().index < base)
@@ -323,18 +323,18 @@ impl Progress {
     }
 
     /// Whether the log in memory, which begins after `base`, lacks what the follower needs next.
-    pub fn needs_compacted_entries(&self, base: Index) -> bool {
+    pub(crate) fn needs_compacted_entries(&self, base: Index) -> bool {
         self.next_index <= base
     }
 
     /// Whether there are entries or a probe to send, given that the log ends at `last_index`.
-    pub fn lacks(&self, last_index: Index) -> bool {
+    pub(crate) fn lacks(&self, last_index: Index) -> bool {
         (self.next_index <= last_index && self.snapshot_transfer().is_none())
             || (matches!(self.state, State::Probe { .. }) && self.match_index < last_index)
     }
 
     /// Whether flow control allows another request, with `waiting_bytes` of entries unsent.
-    pub fn may_send(&self, window: Window, waiting_bytes: usize, now: Ticks) -> bool {
+    pub(crate) fn may_send(&self, window: Window, waiting_bytes: usize, now: Ticks) -> bool {
         match &self.state {
             State::Probe { outstanding, .. } => outstanding.is_none(),
             State::Replicate { inflight } if self.throttle.is_throttled() => {
@@ -368,7 +368,7 @@ impl Progress {
     }
 
     /// When the entries being batched must be sent, if there are any.
-    pub fn batch_deadline(&self, last_index: Index) -> Option<Ticks> {
+    pub(crate) fn batch_deadline(&self, last_index: Index) -> Option<Ticks> {
         match &self.state {
             State::Replicate { inflight } if self.next_index <= last_index => {
                 inflight.back().map(|sent| sent.at.after(BATCH_DELAY_MS))
@@ -378,7 +378,7 @@ impl Progress {
     }
 
     /// Notes a request that was just sent.
-    pub fn sent(&mut self, sent: Sent) {
+    pub(crate) fn sent(&mut self, sent: Sent) {
         match &mut self.state {
             State::Probe { outstanding, .. } => *outstanding = Some(sent),
             State::Replicate { inflight } => {
@@ -391,7 +391,7 @@ impl Progress {
 
     /// Records a successful AppendEntries. Late and duplicate responses are valid within a session, because a follower
     /// retracts nothing within a term.
-    pub fn accepted(&mut self, sequence: u64, last_index: Index) {
+    pub(crate) fn accepted(&mut self, sequence: u64, last_index: Index) {
         self.advance_match_index(last_index);
         match &mut self.state {
             State::Probe { outstanding, .. } => {
@@ -412,7 +412,7 @@ impl Progress {
 
     /// Whether a rejection is current: it concerns any copy of the current probe, or a pipelined request. A rejection
     /// at or below `match_index` is a reordered, stale response.
-    pub fn is_rejected_by(&self, prev_log_index: Index) -> bool {
+    pub(crate) fn is_rejected_by(&self, prev_log_index: Index) -> bool {
         prev_log_index > self.match_index
             && match &self.state {
                 State::Probe { .. } => prev_log_index == self.next_index.prev(),
@@ -422,7 +422,7 @@ impl Progress {
     }
 
     /// When the requests in flight last made progress or were checked.
-    pub fn waits_since(&self) -> Option<Ticks> {
+    pub(crate) fn waits_since(&self) -> Option<Ticks> {
         match &self.state {
             State::Probe { outstanding, .. } => outstanding.map(|sent| sent.at),
             State::Replicate { inflight } => inflight.front().map(|sent| sent.at.max(self.grew_at)),
@@ -431,7 +431,7 @@ impl Progress {
     }
 
     /// How many requests are in flight.
-    pub fn inflight(&self) -> usize {
+    pub(crate) fn inflight(&self) -> usize {
         match &self.state {
             State::Probe { outstanding, .. } => usize::from(outstanding.is_some()),
             State::Replicate { inflight } => inflight.len(),
@@ -456,12 +456,12 @@ impl SnapshotTransfer {
     }
 
     /// The snapshot's last entry.
-    pub fn last(&self) -> EntryId {
+    pub(crate) fn last(&self) -> EntryId {
         self.header.last
     }
 
     /// Widens the window by one chunk, or narrows it to the number of chunks of this size that fit in `max_bytes`.
-    pub fn resize_window(&mut self, chunk_bytes: usize, max_bytes: usize) {
+    pub(crate) fn resize_window(&mut self, chunk_bytes: usize, max_bytes: usize) {
         let fitting = (max_bytes / chunk_bytes.max(1)) as u64;
         self.window = fitting
             .min(self.window + 1)
@@ -470,7 +470,7 @@ impl SnapshotTransfer {
 
     /// Returns the next chunk number and counts it as sent, if the window allows. The driver ignores numbers past the
     /// end.
-    pub fn take_chunk(&mut self, now: Ticks, is_throttled: bool) -> Option<u64> {
+    pub(crate) fn take_chunk(&mut self, now: Ticks, is_throttled: bool) -> Option<u64> {
         let limit = match (self.is_probing, is_throttled) {
             (true, _) => 1,
             (false, true) => MIN_CHUNKS_IN_FLIGHT,
@@ -486,12 +486,12 @@ impl SnapshotTransfer {
     }
 
     /// Records that a chunk was sent or stored.
-    pub fn restart_timer(&mut self, now: Ticks) {
+    pub(crate) fn restart_timer(&mut self, now: Ticks) {
         (self.delivery, self.at) = (Delivery::Unknown, now);
     }
 
     /// Returns the entry for a delivery check with this sequence number, or `None` if the chunks count as lost.
-    pub fn time_out(&mut self, sequence: u64, now: Ticks) -> Option<EntryId> {
+    pub(crate) fn time_out(&mut self, sequence: u64, now: Ticks) -> Option<EntryId> {
         match &mut self.delivery {
             Delivery::Unknown => self.delivery = Delivery::Checking { sequence, retries: 1 },
             Delivery::Checking { retries, .. } => *retries = retries.saturating_add(1),
@@ -525,7 +525,7 @@ impl SnapshotTransfer {
     ///
     /// A position below `acked` is stale, except in response to a probe: the follower may have lost its chunks. A
     /// duplicate acknowledgement means that the expected chunk was lost, because chunks arrive in order.
-    pub fn on_chunk_response(&mut self, next_chunk: u64, complete: bool, now: Ticks) {
+    pub(crate) fn on_chunk_response(&mut self, next_chunk: u64, complete: bool, now: Ticks) {
         if self.is_probing || next_chunk > self.acked || complete && !self.is_complete {
             let starts_here = self.is_probing || complete;
             self.next_chunk = if starts_here {

@@ -6,7 +6,7 @@ use super::types::{Membership, NodeId};
 
 /// The state of an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VoteResult {
+pub(crate) enum VoteResult {
     /// A majority has granted.
     Won,
     /// A majority can no longer be reached.
@@ -16,7 +16,7 @@ pub enum VoteResult {
 }
 
 /// Tallies the votes. A joint configuration needs both majorities (Diss. 4.3).
-pub fn vote_result(membership: &Membership, votes: &BTreeMap<NodeId, bool>) -> VoteResult {
+pub(crate) fn vote_result(membership: &Membership, votes: &BTreeMap<NodeId, bool>) -> VoteResult {
     let results = configurations(membership).map(|voters| majority_vote(voters, votes));
     results.fold(VoteResult::Won, |all, one| match (all, one) {
         (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,
@@ -27,7 +27,10 @@ pub fn vote_result(membership: &Membership, votes: &BTreeMap<NodeId, bool>) -> V
 
 /// The highest `value` that a majority of the voters has reached, in both configurations if joint. Applied to match
 /// indexes, this is the commit rule of Raft 5.3. Returns `None` if there are no voters.
-pub fn majority_value<T: Ord + Copy>(membership: &Membership, value: impl Fn(NodeId) -> T) -> Option<T> {
+pub(crate) fn majority_value<T: Ord + Copy>(
+    membership: &Membership,
+    value: impl Fn(NodeId) -> T,
+) -> Option<T> {
     let mut least = None;
     for voters in configurations(membership) {
         let reached = voters

@@ -82,7 +82,7 @@ struct PendingRequest {
 
 impl Reads {
     /// Abandons the requests in flight and queues their reads again.
-    pub fn retry(&mut self) {
+    pub(crate) fn retry(&mut self) {
         self.waiting
             .extend(self.in_flight.drain(..).flat_map(|request| request.tickets));
     }
@@ -138,7 +138,7 @@ struct ReadRequest {
 
 impl Rounds {
     /// Creates a new leader's state, with round numbers above `latest`.
-    pub fn starting_after(latest: u64) -> Rounds {
+    pub(crate) fn starting_after(latest: u64) -> Rounds {
         Rounds {
             latest,
             queued: BTreeMap::new(),
@@ -147,7 +147,7 @@ impl Rounds {
         }
     }
 
-    pub fn latest(&self) -> u64 {
+    pub(crate) fn latest(&self) -> u64 {
         self.latest
     }
 
@@ -158,7 +158,7 @@ impl Rounds {
     }
 
     /// Starts a round without requests. Responses to it also confirm earlier rounds.
-    pub fn start_next(&mut self) {
+    pub(crate) fn start_next(&mut self) {
         self.latest += 1;
     }
 }

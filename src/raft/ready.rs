@@ -98,7 +98,7 @@ struct InFlight {
 
 impl Durability {
     /// Everything recovered is durable.
-    pub fn new(log: &Log) -> Durability {
+    pub(crate) fn new(log: &Log) -> Durability {
         let last = log.last().index;
         Durability {
             log_submitted: last,
@@ -108,29 +108,29 @@ impl Durability {
     }
 
     /// The last index submitted to the disk, durable or not.
-    pub fn log_submitted(&self) -> Index {
+    pub(crate) fn log_submitted(&self) -> Index {
         self.log_submitted
     }
 
     /// The greatest index up to which the log is durable here.
-    pub fn log_durable(&self) -> Index {
+    pub(crate) fn log_durable(&self) -> Index {
         self.log_durable
     }
 
     /// Whether term and vote are durable as they are now.
-    pub fn hard_state_is_durable(&self) -> bool {
+    pub(crate) fn hard_state_is_durable(&self) -> bool {
         self.hard_durable == self.hard_version
     }
 
     /// Records a new term or vote. Waiting messages are dropped, since they may acknowledge entries that the new term's
     /// leader replaces.
-    pub fn hard_state_changed(&mut self) {
+    pub(crate) fn hard_state_changed(&mut self) {
         self.hard_version += 1;
         self.waiting.clear();
     }
 
     /// Entries from `index` on were replaced in memory; whatever the disk holds there no longer counts.
-    pub fn log_changed_from(&mut self, index: Index) {
+    pub(crate) fn log_changed_from(&mut self, index: Index) {
         let kept = index.prev();
         self.log_submitted = self.log_submitted.min(kept);
         self.log_durable = self.log_durable.min(kept);
@@ -142,7 +142,7 @@ impl Durability {
     /// Schedules a durable snapshot to replace the log up to `last` in the next batch. If the log after it is retained,
     /// submitted entries remain valid. Otherwise only previously committed entries still count as durable, and the log
     /// ends at `last`.
-    pub fn installs(&mut self, last: EntryId, log_stays: bool, was_committed: Index) {
+    pub(crate) fn installs(&mut self, last: EntryId, log_stays: bool, was_committed: Index) {
         self.install = Some(last);
         if log_stays {
             self.log_submitted = self.log_submitted.max(last.index);
@@ -153,12 +153,12 @@ impl Durability {
     }
 
     /// Sends at once.
-    pub fn send(&mut self, envelope: Envelope) {
+    pub(crate) fn send(&mut self, envelope: Envelope) {
         self.messages.push(envelope);
     }
 
     /// Sends as soon as the required state is durable.
-    pub fn send_when_durable(&mut self, needs: Needs, envelope: Envelope) {
+    pub(crate) fn send_when_durable(&mut self, needs: Needs, envelope: Envelope) {
         let log = match needs {
             Needs::HardState => Index(0),
             Needs::Log(index) => index,
@@ -171,16 +171,16 @@ impl Durability {
     }
 
     /// Whether there are messages to send, or unwritten entries while the disk is idle.
-    pub fn has_more(&self, log: &Log) -> bool {
+    pub(crate) fn has_more(&self, log: &Log) -> bool {
         !self.messages.is_empty() || (self.in_flight.is_none() && self.log_submitted < log.last().index)
     }
 
-    pub fn take_messages(&mut self) -> Vec<Envelope> {
+    pub(crate) fn take_messages(&mut self) -> Vec<Envelope> {
         std::mem::take(&mut self.messages)
     }
 
     /// Returns the next batch, unless one is in flight. A single entry may exceed `max_bytes`.
-    pub fn take_batch(&mut self, hard_state: HardState, log: &Log, max_bytes: usize) -> Option<Batch> {
+    pub(crate) fn take_batch(&mut self, hard_state: HardState, log: &Log, max_bytes: usize) -> Option<Batch> {
         if self.in_flight.is_some() {
             return None;
         }
@@ -207,7 +207,7 @@ impl Durability {
     }
 
     /// Marks the batch in flight as durable and releases the messages that waited for it.
-    pub fn persisted(&mut self) {
+    pub(crate) fn persisted(&mut self) {
         let Some(in_flight) = self.in_flight.take() else {
             return;
         };

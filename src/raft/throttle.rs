@@ -22,7 +22,7 @@ const MIN_GAIN: u64 = 2;
 
 /// The throttle state of one follower.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CatchUpThrottle {
+pub(crate) struct CatchUpThrottle {
     /// The current burst, or the one that starts after the pause.
     burst: Option<Burst>,
     /// Whether the last burst was followed by a pause.
@@ -39,7 +39,7 @@ struct Burst {
 
 /// What a lagging follower is being sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CatchUpSource {
+pub(crate) enum CatchUpSource {
     /// Entries of the log.
     Entries,
     /// A snapshot. The log after it must be retained meanwhile.
@@ -51,12 +51,12 @@ pub enum CatchUpSource {
 
 impl CatchUpThrottle {
     /// Resets the throttle once the follower has caught up.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         *self = CatchUpThrottle::default();
     }
 
     /// Updates the burst cycle and returns whether replication is paused now.
-    pub fn should_pause(
+    pub(crate) fn should_pause(
         &mut self,
         now: Ticks,
         source: CatchUpSource,
@@ -100,12 +100,12 @@ impl CatchUpThrottle {
 
     /// Whether pauses are in use. If so, few requests should be in flight, or the follower would work through the
     /// pause.
-    pub fn is_throttled(&self) -> bool {
+    pub(crate) fn is_throttled(&self) -> bool {
         self.is_throttled
     }
 
     /// When the current pause ends, if there is one.
-    pub fn paused_until(&self, now: Ticks) -> Option<Ticks> {
+    pub(crate) fn paused_until(&self, now: Ticks) -> Option<Ticks> {
         self.burst.map(|burst| burst.began).filter(|began| *began > now)
     }
 }

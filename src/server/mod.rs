@@ -78,7 +78,7 @@ const STOP_MAX: Duration = Duration::from_millis(4500);
 
 /// Why a server exited, other than by a requested stop.
 #[derive(Debug, thiserror::Error)]
-pub enum ServerError {
+pub(crate) enum ServerError {
     /// The runtime or the signal handlers could not be created, or the open file limit is too low.
     #[error("cannot start: {0}")]
     Start(io::Error),

@@ -174,7 +174,7 @@ pub(super) struct EventSender {
 
 /// The driver's end of the queue. Dropping it closes all connections.
 #[derive(Debug)]
-pub struct EventReceiver {
+pub(crate) struct EventReceiver {
     queue: mpsc::UnboundedReceiver<(Event, Option<Permit>)>,
     taken: Vec<(Event, Option<Permit>)>,
     capacity: Arc<Semaphore>,
@@ -238,20 +238,20 @@ impl EventSender {
 impl EventReceiver {
     /// Waits for the next event. Returns `None` after shutdown, once the queue is empty. Cancel safe.
     #[cfg(test)]
-    pub async fn recv(&mut self) -> Option<Event> {
+    pub(crate) async fn recv(&mut self) -> Option<Event> {
         self.queue.recv().await.map(|(event, _permit)| event)
     }
 
     /// Waits for at least one event, and appends up to `limit` queued events to `events`. Returns their number, which
     /// is 0 after shutdown, once the queue is empty. Cancel safe.
-    pub async fn recv_many(&mut self, events: &mut Vec<Event>, limit: usize) -> usize {
+    pub(crate) async fn recv_many(&mut self, events: &mut Vec<Event>, limit: usize) -> usize {
         let count = self.queue.recv_many(&mut self.taken, limit).await;
         events.extend(self.taken.drain(..).map(|(event, _permit)| event));
         count
     }
 
     /// Returns the next event, if one is queued.
-    pub fn try_recv(&mut self) -> Option<Event> {
+    pub(crate) fn try_recv(&mut self) -> Option<Event> {
         self.queue.try_recv().ok().map(|(event, _permit)| event)
     }
 }

@@ -62,8 +62,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use self::connection::{End, Link};
+pub(crate) use self::event::EventReceiver;
 use self::event::EventSender;
-pub use self::event::{CallError, CallId, Event, EventReceiver};
+pub use self::event::{CallError, CallId, Event};
 pub(crate) use self::existence::respond_while_loading;
 use self::handshake::Identity;
 pub(crate) use self::join::{JoinRequest, JoinSecret};
@@ -85,12 +86,12 @@ use crate::wire::checksum::Mismatch;
 pub use crate::wire::join::Profile;
 pub use crate::wire::member::{Release, Report};
 use crate::wire::packet::Packet;
-pub use crate::wire::peer::ClusterId;
+pub(crate) use crate::wire::peer::ClusterId;
 use crate::wire::peer::{Frame, HANDSHAKE_MAX_BYTES};
 
 /// The target size of a frame with many entries, which is the size of one socket write. An AppendEntries should stay
 /// below it, but always carries at least one entry.
-pub const FRAME_TARGET_BYTES: usize = outbox::BATCH_BYTES;
+pub(crate) const FRAME_TARGET_BYTES: usize = outbox::BATCH_BYTES;
 
 /// A generous bound on the bytes that a frame needs in addition to its entry.
 const FRAME_OVERHEAD_BYTES: usize = 4096;
@@ -103,7 +104,7 @@ const UNSENT_MAX_BYTES: u32 = 128 * 1024;
 
 /// The settings of a [`Transport`].
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// The cluster's name. Nodes with a different one are rejected.
     pub cluster_name: String,
     /// The cluster's id, once this node knows it.
@@ -143,7 +144,7 @@ pub struct Options {
 
 impl Options {
     /// The defaults, for entries of up to 1 MiB.
-    pub fn new(cluster_name: &str, node_id: NodeId) -> Options {
+    pub(crate) fn new(cluster_name: &str, node_id: NodeId) -> Options {
         Options {
             cluster_name: cluster_name.to_owned(),
             cluster_id: None,
@@ -192,7 +193,7 @@ impl Options {
 }
 
 /// The frame limit needed for entries of up to `entry_max_bytes`: 256 KiB, the largest entry, and some overhead.
-pub const fn frame_max_bytes(entry_max_bytes: usize) -> u32 {
+pub(crate) const fn frame_max_bytes(entry_max_bytes: usize) -> u32 {
     let bytes = FRAME_TARGET_BYTES + FRAME_OVERHEAD_BYTES + entry_max_bytes;
     if bytes > u32::MAX as usize {
         u32::MAX
@@ -203,7 +204,7 @@ pub const fn frame_max_bytes(entry_max_bytes: usize) -> u32 {
 
 /// Monotonic counters since the transport started.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     /// Connections that completed their handshake. Without failures, there are two per peer: one in each direction.
     pub connections_opened: Counter,
     /// Frames received after handshakes.
@@ -227,7 +228,7 @@ pub struct Counters {
 
 /// This node's connections to all other nodes. Dropping it closes them immediately.
 #[derive(Debug)]
-pub struct Transport {
+pub(crate) struct Transport {
     shared: Arc<Shared>,
     _kill: DropGuard,
 }
@@ -352,7 +353,7 @@ impl Transport {
     /// Replaces the members that are dialed and that handshakes are checked against. Closes the connections dialed to
     /// nodes that were removed or have moved, and all connections with a member whose data directory is not the one
     /// bound to it. A connection that a removed node has dialed stays open.
-    pub fn set_members(&self, members: Members) {
+    pub(crate) fn set_members(&self, members: Members) {
         let own = self.shared.options.node_id;
         let members = Arc::new(members);
         let others = members.peers().filter(|(id, _)| *id != own);
@@ -388,7 +389,7 @@ impl Transport {
 
     /// Sets the cluster's id once this node has learned it. Later handshakes include it, and connections with nodes of
     /// another cluster are closed.
-    pub fn set_cluster_id(&self, id: ClusterId) {
+    pub(crate) fn set_cluster_id(&self, id: ClusterId) {
         self.shared.state().cluster_id = Some(id);
         self.shared.close_unfit();
         let links = self.shared.state().links();
@@ -401,14 +402,14 @@ impl Transport {
     }
 
     /// From now on, rejects peers that do not support this feature level, and closes existing connections to them.
-    pub fn require_level(&self, level: u32) {
+    pub(crate) fn require_level(&self, level: u32) {
         self.shared.state().required_level = level;
         self.shared.close_unfit();
     }
 
     /// Sends this node's health to a peer, on the dialed connection or else on the inbound one. Returns `false` if
     /// there is no connection, or if its queue is full.
-    pub fn report(&self, to: NodeId, report: Report) -> bool {
+    pub(crate) fn report(&self, to: NodeId, report: Report) -> bool {
         let link = {
             let state = self.shared.state();
             state.dialed(to).or_else(|| state.inbound.get(&to).cloned())
@@ -433,7 +434,7 @@ impl Transport {
     /// Sends a Raft message without blocking. A request uses the connection that this node dialed, and gets a new
     /// `request_id` in place of the envelope's. A response uses the newest connection that the recipient dialed.
     /// Returns `false` if the message was dropped because there is no connection or its queue is full.
-    pub fn send(&self, envelope: Envelope) -> bool {
+    pub(crate) fn send(&self, envelope: Envelope) -> bool {
         let Envelope {
             to,
             term,
@@ -457,7 +458,7 @@ impl Transport {
     /// there is no connection or its queue is full. Otherwise exactly one [`Event::Answer`] with `token` follows,
     /// unless the call is cancelled first. Commands to one node arrive in call order. Pending calls must have distinct
     /// tokens.
-    pub fn call(&self, to: NodeId, term: Term, token: u64, command: Bytes, deadline: Instant) -> bool {
+    pub(crate) fn call(&self, to: NodeId, term: Term, token: u64, command: Bytes, deadline: Instant) -> bool {
         let frame = Frame::Forward { term, command };
         let request_id = self.shared.new_request_id();
         let link = self.shared.state().dialed(to);
@@ -466,7 +467,7 @@ impl Transport {
 
     /// Cancels a call. No event follows unless one is already queued, and a command that has not been written is
     /// dropped. Does nothing if the call has ended.
-    pub fn cancel(&self, token: u64) {
+    pub(crate) fn cancel(&self, token: u64) {
         let links = self.shared.state().links();
         // Stops at the first connection that has the call.
         let _ = links.iter().any(|link| link.cancel(token));
@@ -480,7 +481,7 @@ impl Transport {
 
     /// Responds to a peer's call. Returns `false` if the reply was dropped because the call's connection has ended or
     /// its queue is full. The peer then sees a lost connection or a timeout.
-    pub fn answer(&self, id: CallId, reply: Bytes) -> bool {
+    pub(crate) fn answer(&self, id: CallId, reply: Bytes) -> bool {
         let link = self.shared.state().inbound.get(&id.peer).cloned();
         let link = link.filter(|link| link.number == id.connection);
         self.shared
@@ -488,7 +489,7 @@ impl Transport {
     }
 
     /// Sends all connected members the hash of this node's state after the entry at `index`. It is not resent.
-    pub fn tell_state_hash(&self, index: Index, hash: u64) {
+    pub(crate) fn tell_state_hash(&self, index: Index, hash: u64) {
         let links = self.shared.state().all_dialed();
         for link in links {
             self.shared
@@ -497,23 +498,23 @@ impl Transport {
     }
 
     /// Whether the connection that this node dials to `peer` is established.
-    pub fn is_connected(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         self.shared.state().dialed(peer).is_some()
     }
 
     /// Returns the counters.
-    pub fn counters(&self) -> &Counters {
+    pub(crate) fn counters(&self) -> &Counters {
         &self.shared.counters
     }
 
     /// The number of frames that failed their checksum. They also count in [`Counters::malformed_frames`].
-    pub fn corrupt_frames(&self) -> u64 {
+    pub(crate) fn corrupt_frames(&self) -> u64 {
         self.shared.corrupt_frames.load()
     }
 
     /// Stops dialing and accepting, writes queued frames for at most half a second, and closes all connections. Pending
     /// calls fail as if their connection had broken. Returns when the last task has ended.
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         self.shared.drain.cancel();
         self.shared.tasks.close();
         if timeout(FLUSH_TIMEOUT, self.shared.tasks.wait()).await.is_err() {

@@ -17,7 +17,7 @@ pub(crate) mod split;
 #[allow(missing_docs, clippy::all)]
 mod proto {
     #[rustfmt::skip]
-    pub mod disk;
+    pub(crate) mod disk;
     #[rustfmt::skip]
-    pub mod peer;
+    pub(crate) mod peer;
 }

@@ -35,7 +35,7 @@ pub(crate) fn open_files() -> Option<usize> {
 }
 
 /// Does nothing: macOS has no transparent huge pages.
-pub fn disable_huge_pages() {}
+pub(crate) fn disable_huge_pages() {}
 
 /// Unknown, so `limits.max_resident_memory` has no default.
 pub(crate) fn available_memory_bytes() -> Option<u64> {

@@ -9,7 +9,7 @@ use crate::base::words::counted;
 /// As one node knows them. Other releases may send fewer fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Protection {
+pub(crate) struct Protection {
     /// How many more voters can fail before the quorum is lost.
     pub failures_tolerated: u64,
     pub delivery: String,

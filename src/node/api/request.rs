@@ -80,4 +80,4 @@ pub enum Outcome {
 }
 
 /// The channel for responses. The caller bounds it by limiting its requests in flight.
-pub type Answers = mpsc::UnboundedSender<Answer>;
+pub(crate) type Answers = mpsc::UnboundedSender<Answer>;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// `None` stands for no limit, or for a value that is not known. Other releases may send fewer fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Resources {
+pub(crate) struct Resources {
     /// What counts against `limits.max_resident_memory`.
     pub memory_bytes: Option<u64>,
     pub memory_limit_bytes: Option<u64>,
@@ -51,7 +51,7 @@ pub struct Resources {
 /// What the memory is used for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct MemoryReport {
+pub(crate) struct MemoryReport {
     pub state: String,
     /// The name and size of each account, of the overhead and of the gaps.
     pub parts: Vec<(String, u64)>,
@@ -60,7 +60,7 @@ pub struct MemoryReport {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommandCalls {
+pub(crate) struct CommandCalls {
     /// A name from the command table, and never a client's text.
     pub command: String,
     pub calls: u64,

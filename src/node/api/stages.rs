@@ -195,7 +195,7 @@ impl Runs {
 
 /// The leader's writes in flight, by the stages that they have yet to complete. Bounded by [`RUNS_MAX`].
 #[derive(Debug, Default)]
-pub struct WriteTimings {
+pub(crate) struct WriteTimings {
     /// The term in which they were proposed. Progress under another leader is not measured.
     term: Term,
     to_persist: Runs,
@@ -207,7 +207,7 @@ pub struct WriteTimings {
 
 impl WriteTimings {
     /// Tracks a client write proposed in the iteration that started at `at`, unless that is unset.
-    pub fn proposed(&mut self, id: EntryId, at: Stamp) {
+    pub(crate) fn proposed(&mut self, id: EntryId, at: Stamp) {
         if at == Stamp::default() {
             return;
         }
@@ -222,12 +222,12 @@ impl WriteTimings {
         }
     }
 
-    pub fn persisting(&mut self, last: Index) {
+    pub(crate) fn persisting(&mut self, last: Index) {
         self.persisting = last;
     }
 
     /// The disk has worked on that batch from `began` to `ended`.
-    pub fn persisted(&mut self, began: Stamp, ended: Stamp, stages: &Stages) {
+    pub(crate) fn persisted(&mut self, began: Stamp, ended: Stamp, stages: &Stages) {
         self.to_persist.take_upto(self.persisting, |at, n| {
             stages.record_n(Stage::Append, at, began, n);
             stages.record_n(Stage::Fsync, began, ended, n);
@@ -235,13 +235,13 @@ impl WriteTimings {
     }
 
     /// Enough followers have acknowledged the entries up to this index.
-    pub fn replicated(&mut self, upto: Index, at: Stamp, stages: &Stages) {
+    pub(crate) fn replicated(&mut self, upto: Index, at: Stamp, stages: &Stages) {
         self.to_replicate
             .take_upto(upto, |since, n| stages.record_n(Stage::Replicate, since, at, n));
     }
 
     /// Records the commit of the entries up to this index. Returns the number of tracked writes among them.
-    pub fn committed(&mut self, upto: Index, at: Stamp, stages: &Stages) -> u64 {
+    pub(crate) fn committed(&mut self, upto: Index, at: Stamp, stages: &Stages) -> u64 {
         let mut count = 0;
         self.to_commit.take_upto(upto, |since, n| {
             stages.record_n(Stage::Commit, since, at, n);
@@ -251,7 +251,7 @@ impl WriteTimings {
     }
 
     /// Forgets all writes unless this node still leads in the term that proposed them.
-    pub fn keep_if(&mut self, leads: bool, term: Term) {
+    pub(crate) fn keep_if(&mut self, leads: bool, term: Term) {
         let is_kept = leads && self.term == term;
         if !is_kept && !self.is_empty() {
             *self = WriteTimings::default();
@@ -262,7 +262,7 @@ impl WriteTimings {
         self.to_persist.0.is_empty() && self.to_replicate.0.is_empty() && self.to_commit.0.is_empty()
     }
 
-    pub fn awaits_replication(&self) -> bool {
+    pub(crate) fn awaits_replication(&self) -> bool {
         !self.to_replicate.0.is_empty()
     }
 }

@@ -27,12 +27,12 @@ pub(crate) struct Views {
 }
 
 impl Views {
-    pub fn take(&self, store: &Store, db: DbIndex, feeds: &Feeds) -> HeldView {
+    pub(crate) fn take(&self, store: &Store, db: DbIndex, feeds: &Feeds) -> HeldView {
         self.take_for(None, 0, store, db, feeds)
     }
 
     /// Takes a view for a read that is too large for the event loop.
-    pub fn take_for(
+    pub(crate) fn take_for(
         &self,
         read: Option<Read>,
         now_ms: u64,
@@ -53,12 +53,12 @@ impl Views {
     }
 
     /// Counts an applied entry that changed the number of keys by `keys`.
-    pub fn on_applied(&self, keys: usize) {
+    pub(crate) fn on_applied(&self, keys: usize) {
         self.age.fetch_add(1 + keys, Ordering::Relaxed);
     }
 
     /// A snapshot has replaced the state.
-    pub fn on_replaced(&self) {
+    pub(crate) fn on_replaced(&self) {
         self.age.fetch_add(OLD_CHANGES, Ordering::Relaxed);
     }
 }
@@ -182,7 +182,7 @@ impl Drop for Pending {
 }
 
 /// Drops a large value on a background thread.
-pub fn discard(garbage: Box<dyn Send>) {
+pub(crate) fn discard(garbage: Box<dyn Send>) {
     // The fields of a tuple are dropped in order.
     type Counted = (Box<dyn Send>, Pending);
     static DISCARDED: LazyLock<Sender<Counted>> = LazyLock::new(|| {

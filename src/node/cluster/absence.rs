@@ -41,7 +41,7 @@ const RETRANSMISSION_MAX_MS: u64 = 120_000;
 const KEPT_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub struct Absences {
+pub(crate) struct Absences {
     /// The last iteration with contact.
     contact_at: Option<Ticks>,
     /// The end of the last pause of the process, if it has had no contact since.
@@ -76,7 +76,7 @@ enum Response {
 impl Absences {
     /// Call it before [`Context::now`] advances.
     #[inline]
-    pub fn measure_step(&mut self, cx: &Context, now: Ticks) {
+    pub(crate) fn measure_step(&mut self, cx: &Context, now: Ticks) {
         if now.since(cx.now.ticks) > Silence::MIN_MS {
             self.resumed_at = Some(now);
         }
@@ -84,7 +84,7 @@ impl Absences {
 
     /// Call it in each iteration, after the peers' messages.
     #[inline]
-    pub fn advance(&mut self, cx: &mut Context, host: &mut impl Host) {
+    pub(crate) fn advance(&mut self, cx: &mut Context, host: &mut impl Host) {
         if !has_contact(cx) {
             return;
         }
@@ -141,7 +141,7 @@ impl Absences {
     }
 
     /// Returns whether the call belongs to the inquiry.
-    pub fn on_response(&mut self, call: u64, result: &Result<Bytes, CallError>) -> bool {
+    pub(crate) fn on_response(&mut self, call: u64, result: &Result<Bytes, CallError>) -> bool {
         let Some(Inquiry { members, .. }) = &mut self.inquiry else {
             return false;
         };
@@ -161,7 +161,7 @@ impl Absences {
     }
 
     /// Whether this node was part of a working cluster during another member's lapse.
-    pub fn has_gone_on(&self, cx: &Context, lapse: Silence) -> bool {
+    pub(crate) fn has_gone_on(&self, cx: &Context, lapse: Silence) -> bool {
         let Range { start, mut end } = lapse.at(cx.now.ticks);
         let contact_at = self.contact_at.unwrap_or_default();
         if !has_contact(cx) || cx.now.ticks.since(contact_at) > LAPSE_MS {
@@ -176,7 +176,7 @@ impl Absences {
     }
 
     /// Whether this node was absent for over [`Silence::MIN_MS`] of this time. `None` if it does not know yet.
-    pub fn was_absent(&self, cx: &Context, time: &Range<Ticks>) -> Option<bool> {
+    pub(crate) fn was_absent(&self, cx: &Context, time: &Range<Ticks>) -> Option<bool> {
         let overlaps = |other: &Range<Ticks>| {
             time.end.min(other.end).since(time.start.max(other.start)) > Silence::MIN_MS
         };
@@ -200,18 +200,18 @@ impl Absences {
 
     /// Whether this node must send no write yet.
     #[inline]
-    pub fn holds_writes(&self, cx: &Context) -> bool {
+    pub(crate) fn holds_writes(&self, cx: &Context) -> bool {
         self.inquiry.is_some()
             || cx.now.ticks < self.held_until
             || self.resumed_at.is_some() && self.undecided_since(cx).is_some()
     }
 
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         Some(self.held_until).filter(|until| *until > cx.now.ticks)
     }
 
     #[inline]
-    pub fn presence(&self, cx: &Context) -> Presence {
+    pub(crate) fn presence(&self, cx: &Context) -> Presence {
         let now = cx.now.ticks;
         let is_long_ago = |at| now.since(at) > Silence::MIN_MS;
         match (self.undecided_since(cx), self.recent.back()) {

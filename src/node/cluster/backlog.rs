@@ -13,7 +13,7 @@ const SAMPLES_MAX: usize = 4096;
 
 /// The entries in this node's log that it has not applied.
 #[derive(Debug, Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     appended: Arrivals,
     committed: Arrivals,
 }
@@ -21,19 +21,19 @@ pub struct Backlog {
 impl Backlog {
     /// Call it in each iteration, after applying entries.
     #[inline]
-    pub fn observe(&mut self, cx: &Context) {
+    pub(crate) fn observe(&mut self, cx: &Context) {
         let (applied, now) = (Index(cx.store.applied()), cx.now.ticks);
         self.appended.observe(applied, cx.raft.log().last().index, now);
         self.committed.observe(applied, cx.raft.commit_index(), now);
     }
 
     /// For how long the oldest entry has been in the log; 0 if there is none.
-    pub fn age_ms(&self, cx: &Context) -> u64 {
+    pub(crate) fn age_ms(&self, cx: &Context) -> u64 {
         self.appended.age_ms(cx.now.ticks)
     }
 
     /// For how long this node has known that the oldest entry is committed.
-    pub fn committed_age_ms(&self, cx: &Context) -> u64 {
+    pub(crate) fn committed_age_ms(&self, cx: &Context) -> u64 {
         self.committed.age_ms(cx.now.ticks)
     }
 }

@@ -38,7 +38,7 @@ const CORRECT_AFTER_MS: u64 = 5000;
 
 /// Compares log time with the members' wall clocks, and corrects it.
 #[derive(Debug)]
-pub struct ClockSync {
+pub(crate) struct ClockSync {
     /// The last reading of [`ClockSync::notice_step`].
     last: Now,
     /// How far this process has moved cluster time forward, on balance.
@@ -66,7 +66,7 @@ impl Agreed {
 }
 
 impl ClockSync {
-    pub fn new(started: Now) -> ClockSync {
+    pub(crate) fn new(started: Now) -> ClockSync {
         ClockSync {
             last: started,
             shifted_ms: 0,
@@ -76,14 +76,14 @@ impl ClockSync {
     }
 
     /// Returns whether this node's wall clock was set forward since the last call. The leader must learn of that soon.
-    pub fn notice_step(&mut self, now: Now) -> bool {
+    pub(crate) fn notice_step(&mut self, now: Now) -> bool {
         let last = std::mem::replace(&mut self.last, now);
         let expected_ms = last.wall_ms.saturating_add(now.ticks.since(last.ticks));
         difference(now.wall_ms, expected_ms) > LAG_MAX_MS
     }
 
     /// Compares log time with the wall clocks. The leader corrects it; a follower copies the leader's.
-    pub fn review(&mut self, cx: &mut Context) {
+    pub(crate) fn review(&mut self, cx: &mut Context) {
         let now = cx.now.ticks;
         let clocks = wall_clocks(cx);
         self.members.observe(&clocks, now);
@@ -135,7 +135,7 @@ impl ClockSync {
     }
 
     /// RAFT SYNCTIME on the leader.
-    pub fn propose_sync(&mut self, cx: &mut Context) -> Result<EntryId, Reply> {
+    pub(crate) fn propose_sync(&mut self, cx: &mut Context) -> Result<EntryId, Reply> {
         let agreed = agreed_time(cx, &wall_clocks(cx));
         let Some(agreed) = agreed.filter(|agreed| skew::agree(agreed.earliest_ms, agreed.latest_ms)) else {
             let text = "no majority of the voters agrees on the time; check their clocks with STATUS; nothing was done";
@@ -150,7 +150,7 @@ impl ClockSync {
             })
     }
 
-    pub fn problems(&self, problems: &mut Vec<String>) {
+    pub(crate) fn problems(&self, problems: &mut Vec<String>) {
         problems.extend(self.members.problems());
         problems.extend(self.skew.describe().as_deref().map(time_problem));
     }
@@ -197,7 +197,7 @@ fn estimate_time(cx: &mut Context, agreed: Option<Agreed>) {
 
 /// Whether this message transfers leadership to a follower whose log time is ahead, so that TTLs would end early. That
 /// follower has yet to get this leader's report. The transfer then times out.
-pub fn would_advance_time(cx: &Context, envelope: &Envelope) -> bool {
+pub(crate) fn would_advance_time(cx: &Context, envelope: &Envelope) -> bool {
     /// More than any drift between two reports.
     const AHEAD_MS: u64 = 1000;
     let reported = cx
@@ -209,7 +209,7 @@ pub fn would_advance_time(cx: &Context, envelope: &Envelope) -> bool {
 }
 
 /// What to add to this node's wall clock to get cluster time; 0 while the two agree or log time is not known.
-pub fn wall_clock_error_ms(cx: &Context) -> i64 {
+pub(crate) fn wall_clock_error_ms(cx: &Context) -> i64 {
     let (cluster_ms, wall_ms) = (cx.cluster_time_ms(), cx.now.wall_ms);
     match cx.clock.is_established() && !skew::agree(cluster_ms, wall_ms) {
         true => difference(cluster_ms, wall_ms),

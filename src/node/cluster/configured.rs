@@ -5,7 +5,7 @@ use crate::kv::ConfigureCacheDatabases;
 use crate::node::context::{Context, Founding, OpenLog};
 
 /// Call it regularly, and right after the feature level is raised, so that a new cluster's first pop is covered.
-pub fn configure_settings(cx: &mut Context) {
+pub(crate) fn configure_settings(cx: &mut Context) {
     let proposed = cx.configured_entry;
     let is_pending = proposed.term == cx.raft.term() && cx.store.applied() < proposed.index.0;
     if !cx.raft.is_leader() || is_pending || is_frozen(cx) {
@@ -30,7 +30,7 @@ fn is_frozen(cx: &Context) -> bool {
 }
 
 /// Says if this node's `cluster.delivery` is not what a configuration has set last.
-pub fn delivery_problem(cx: &Context, is_behind: bool) -> Option<String> {
+pub(crate) fn delivery_problem(cx: &Context, is_behind: bool) -> Option<String> {
     if !has_leaders_settings(cx, is_behind) {
         return None;
     }
@@ -52,7 +52,7 @@ pub fn delivery_problem(cx: &Context, is_behind: bool) -> Option<String> {
 }
 
 /// Says if this node's `cluster.cache_databases` is not what a configuration has set last.
-pub fn cache_problem(cx: &Context, is_behind: bool) -> Option<String> {
+pub(crate) fn cache_problem(cx: &Context, is_behind: bool) -> Option<String> {
     let wanted = cx.options.cache_databases.as_ref()?;
     let differs = has_leaders_settings(cx, is_behind) && !cx.store.has_configured_cache(wanted);
     (differs && !cx.raft.is_leader()).then(|| {

@@ -98,7 +98,7 @@ impl Entry {
 
 /// A row of the console's table.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ShardView {
+pub(crate) struct ShardView {
     id: String,
     slots: String,
     state: String,

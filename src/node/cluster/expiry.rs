@@ -25,7 +25,7 @@ const CHECKPOINT_MAX_MS: u64 = 60_000;
 
 /// The progress of expiry.
 #[derive(Debug, Default)]
-pub struct Expiry {
+pub(crate) struct Expiry {
     /// The removal that is proposed and not yet applied.
     in_flight: Option<EntryId>,
     /// When the next removal may be proposed.
@@ -43,26 +43,26 @@ pub struct Expiry {
 
 impl Expiry {
     /// A removal was applied.
-    pub fn applied(&mut self, id: EntryId) {
+    pub(crate) fn applied(&mut self, id: EntryId) {
         self.in_flight.take_if(|in_flight| *in_flight == id);
     }
 
     /// A leader was serving at this log time.
-    pub fn served_at(&mut self, time_ms: u64) {
+    pub(crate) fn served_at(&mut self, time_ms: u64) {
         self.served_ms = self.served_ms.max(time_ms);
     }
 
     /// Call it instead of [`Expiry::advance`] while a script runs that has not caused a stall.
-    pub fn on_script_running(&mut self, cx: &Context, outages: &Outages) {
+    pub(crate) fn on_script_running(&mut self, cx: &Context, outages: &Outages) {
         self.script_ms = self.serving_ms(cx, outages);
     }
 
     /// The same for a script that has. Its whole time is an outage.
-    pub fn on_script_stalling(&mut self) {
+    pub(crate) fn on_script_stalling(&mut self) {
         (self.script_ms, self.extended_in) = (0, None);
     }
 
-    pub fn advance(&mut self, cx: &mut OpenLog, outages: &Outages, backlog: &Backlog) {
+    pub(crate) fn advance(&mut self, cx: &mut OpenLog, outages: &Outages, backlog: &Backlog) {
         let script_ms = std::mem::take(&mut self.script_ms);
         if !cx.is_stalled() {
             self.served_at(script_ms);
@@ -124,7 +124,7 @@ impl Expiry {
     }
 
     /// When the leader next proposes [`ExpireDue`].
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let is_current = cx.raft.has_committed_in_term() && cx.has_applied_in_term();
         // An entry would wait behind the request that causes a stall.
         if !is_current || self.in_flight.is_some() || cx.is_stalled() {

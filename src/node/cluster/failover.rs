@@ -33,7 +33,7 @@ pub(crate) fn is_announcement(channel: &[u8]) -> bool {
 
 /// Announces changes of the leader and of the members.
 #[derive(Debug, Default)]
-pub struct FailoverAnnouncer {
+pub(crate) struct FailoverAnnouncer {
     /// The leader that was announced last, and its client address as `host port`.
     master: Option<(NodeId, String)>,
     /// When another one is named at the latest. Further elections do not postpone that.
@@ -48,19 +48,19 @@ pub struct FailoverAnnouncer {
 }
 
 impl FailoverAnnouncer {
-    pub fn deadline(&self, now: Ticks) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, now: Ticks) -> Option<Ticks> {
         let announcement = self.switch_by.filter(|by| now < *by);
         announcement.into_iter().chain(self.drained_at).min()
     }
 
     #[inline]
-    pub fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.drained_at.is_some()
     }
 
     /// Call it during a transfer of leadership, and then while this node drains. Returns whether that has changed.
     /// `pending` has the positions from the oldest write without a reply to the next one.
-    pub fn watch_drain(
+    pub(crate) fn watch_drain(
         &mut self,
         cx: &Context,
         is_stopping: bool,
@@ -88,7 +88,7 @@ impl FailoverAnnouncer {
     }
 
     /// Whether the leader must not be named yet.
-    pub fn awaits_drain(&self, cx: &Context) -> bool {
+    pub(crate) fn awaits_drain(&self, cx: &Context) -> bool {
         let is_draining = |old| match old == cx.raft.id() {
             true => self.is_draining(),
             false => cx.peers.report(old).is_some_and(|report| report.draining),
@@ -101,7 +101,7 @@ impl FailoverAnnouncer {
     }
 
     /// For how many milliseconds each silent member has been so.
-    pub fn down_times(&self, now: Ticks) -> BTreeMap<NodeId, u64> {
+    pub(crate) fn down_times(&self, now: Ticks) -> BTreeMap<NodeId, u64> {
         self.silent_since
             .iter()
             .map(|(id, since)| (*id, now.since(*since)))
@@ -110,7 +110,7 @@ impl FailoverAnnouncer {
 
     /// Call it in each iteration.
     #[inline]
-    pub fn advance(&mut self, cx: &Context, broker: &Broker) {
+    pub(crate) fn advance(&mut self, cx: &Context, broker: &Broker) {
         match cx.raft.leader() {
             None => {}
             Some(leader) if self.master.as_ref().is_some_and(|(old, _)| *old == leader) => {
@@ -125,7 +125,7 @@ impl FailoverAnnouncer {
 
     /// Call it when the members' reports may have changed. A node without a leader may be the one that is cut off, so
     /// it announces nothing.
-    pub fn review(&mut self, cx: &Context, broker: &Broker) {
+    pub(crate) fn review(&mut self, cx: &Context, broker: &Broker) {
         let (members, name) = (&cx.raft.membership().addresses, &cx.options.cluster_name);
         self.silent_since
             .retain(|id, _| members.contains_key(id) && is_down(cx, *id));

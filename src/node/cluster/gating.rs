@@ -11,7 +11,7 @@ use crate::raft::NodeId;
 
 /// Fails with a reply that names the members to upgrade, if the write needs more than `level`.
 #[inline]
-pub fn check_level(cx: &Context, write: &Write, level: FeatureLevel) -> Result<(), Reply> {
+pub(crate) fn check_level(cx: &Context, write: &Write, level: FeatureLevel) -> Result<(), Reply> {
     write.feature_above(level).map_or(Ok(()), |feature| {
         Err(level_error(cx, feature.level, feature.name))
     })
@@ -19,7 +19,7 @@ pub fn check_level(cx: &Context, write: &Write, level: FeatureLevel) -> Result<(
 
 /// Fails if `leader` cannot read the write. Returns `false` if that depends on a release that it has yet to name.
 #[inline]
-pub fn is_readable_by(cx: &Context, leader: NodeId, write: &Write) -> Result<bool, Reply> {
+pub(crate) fn is_readable_by(cx: &Context, leader: NodeId, write: &Write) -> Result<bool, Reply> {
     if write.feature_above(cx.store.level()).is_none() {
         return Ok(true);
     }
@@ -31,7 +31,7 @@ pub fn is_readable_by(cx: &Context, leader: NodeId, write: &Write) -> Result<boo
 
 /// Fails if an encoded write is too large for a frame.
 #[inline]
-pub fn check_size(bytes: usize) -> Result<(), Reply> {
+pub(crate) fn check_size(bytes: usize) -> Result<(), Reply> {
     let text = "a log entry can have at most 1 GiB; nothing was written";
     match bytes > EXECUTION_MAX_BYTES {
         true => Err(Reply::error(Code::Err, text)),

@@ -24,7 +24,7 @@ const TRANSFER_RETRY_TIMEOUTS: u64 = 4;
 
 /// When this node next reports, reviews the reports of others, and tries to transfer leadership.
 #[derive(Debug, Default)]
-pub struct HealthMonitor {
+pub(crate) struct HealthMonitor {
     /// The last report sent, without its times and its memory.
     sent: Report,
     report_at: Ticks,
@@ -38,11 +38,11 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    pub fn deadline(&self) -> Ticks {
+    pub(crate) fn deadline(&self) -> Ticks {
         self.report_at
     }
 
-    pub fn host_problems(&self, cx: &Context) -> Vec<String> {
+    pub(crate) fn host_problems(&self, cx: &Context) -> Vec<String> {
         let mut problems = self.host_check.run(cx.raft.membership());
         problems.extend(users_problem(cx, self.host_check.users_digest()));
         problems
@@ -52,37 +52,37 @@ impl HealthMonitor {
         &self.host_check.directory
     }
 
-    pub fn set_host_check(&mut self, check: HostCheck) {
+    pub(crate) fn set_host_check(&mut self, check: HostCheck) {
         self.host_check = check;
     }
 
-    pub fn report_now(&mut self) {
+    pub(crate) fn report_now(&mut self) {
         self.report_at = Ticks(0);
     }
 
     /// Whether the other members were last told that this node is behind.
-    pub fn has_reported_lag(&self) -> bool {
+    pub(crate) fn has_reported_lag(&self) -> bool {
         self.sent.apply_stalled
     }
 
     /// Asks the leader for prompt commits. The request lasts for a while, so that short connections add no reports.
-    pub fn ask_for_commits(&mut self, now: Ticks) {
+    pub(crate) fn ask_for_commits(&mut self, now: Ticks) {
         self.wants_commits_until = now.after(REPORT_INTERVAL_MS);
         if !self.sent.wants_commits {
             self.report_now();
         }
     }
 
-    pub fn review_now(&mut self) {
+    pub(crate) fn review_now(&mut self) {
         self.review_at = Ticks(0);
     }
 
-    pub fn is_due(&self, now: Ticks) -> bool {
+    pub(crate) fn is_due(&self, now: Ticks) -> bool {
         now >= self.review_at.min(self.report_at)
     }
 
     /// Sends this node's report if it has changed or is due.
-    pub fn send_report(&mut self, cx: &Context, mut report: Report, host: &mut impl Host) {
+    pub(crate) fn send_report(&mut self, cx: &Context, mut report: Report, host: &mut impl Host) {
         let now = cx.now.ticks;
         report.users_digest = self.host_check.users_digest();
         report.wants_commits = now < self.wants_commits_until;
@@ -102,7 +102,7 @@ impl HealthMonitor {
     }
 
     /// Has the transport reject peers that could not read the log.
-    pub fn enforce_level(&mut self, cx: &Context, host: &mut impl Host) {
+    pub(crate) fn enforce_level(&mut self, cx: &Context, host: &mut impl Host) {
         let level = cx.log_level().max(FeatureLevel::FLOOR);
         if std::mem::replace(&mut self.enforced_level, level) != level {
             host.require_level(level.0);
@@ -110,7 +110,7 @@ impl HealthMonitor {
     }
 
     /// Tells Raft which members are fit to lead, and which are preferred.
-    pub fn review_peers(&mut self, cx: &mut Context) {
+    pub(crate) fn review_peers(&mut self, cx: &mut Context) {
         self.review_at = cx.now.ticks.after(REVIEW_INTERVAL_MS);
         let health = cx
             .member_reports()
@@ -129,7 +129,7 @@ impl HealthMonitor {
     }
 
     /// A leader with a defect transfers leadership to a member that has none.
-    pub fn yield_leadership(&mut self, cx: &mut Context, defect: &str) {
+    pub(crate) fn yield_leadership(&mut self, cx: &mut Context, defect: &str) {
         let (term, now) = (cx.raft.term(), cx.now.ticks);
         if cx.raft.is_transferring() || (term, now) < self.transfer_at {
             return;
@@ -166,7 +166,7 @@ pub(super) fn defect(report: &Report) -> Option<&'static str> {
 }
 
 /// The error for a transfer from a healthy leader to a member that would have to give leadership up again.
-pub fn unfit_successor(cx: &Context, own: &Report, target: NodeId) -> Option<Reply> {
+pub(crate) fn unfit_successor(cx: &Context, own: &Report, target: NodeId) -> Option<Reply> {
     let reason = defect(cx.peers.report(target)?).filter(|_| defect(own).is_none())?;
     let text = format!("node {target} {reason}, so leadership was not transferred; see STATUS on that node");
     Some(Reply::error(Code::Err, text))
@@ -188,7 +188,7 @@ fn users_problem(cx: &Context, own: u64) -> Option<String> {
     })
 }
 
-pub fn health_problems(cx: &Context, problems: &mut Vec<String>) {
+pub(crate) fn health_problems(cx: &Context, problems: &mut Vec<String>) {
     for (id, received) in cx.member_reports() {
         if let Some(defect) = defect(&received.report) {
             problems.push(format!("node {id} {defect}: see STATUS on that node"));

@@ -16,7 +16,7 @@ type Meter = Box<dyn Fn(&mut Resources) + Send>;
 
 /// Callbacks that the handle sets and the replica runs. The simulator sets none.
 #[derive(Clone, Default)]
-pub struct HostCheck {
+pub(crate) struct HostCheck {
     check: Arc<Mutex<Option<Check>>>,
     /// The directories with logs that a leader has contradicted.
     contradicted: Arc<OnceLock<Vec<PathBuf>>>,
@@ -26,7 +26,7 @@ pub struct HostCheck {
 }
 
 impl HostCheck {
-    pub fn set(&self, check: Check) {
+    pub(crate) fn set(&self, check: Check) {
         *lock(&self.check) = Some(check);
     }
 
@@ -35,16 +35,16 @@ impl HostCheck {
         self.contradicted.get_or_init(|| dirs);
     }
 
-    pub fn set_users_digest(&self, digest: u64) {
+    pub(crate) fn set_users_digest(&self, digest: u64) {
         self.users_digest.store(digest, Ordering::Relaxed);
     }
 
     /// The digest of the users in this node's configuration; 0 until it is set.
-    pub fn users_digest(&self) -> u64 {
+    pub(crate) fn users_digest(&self) -> u64 {
         self.users_digest.load(Ordering::Relaxed)
     }
 
-    pub fn run(&self, membership: &Membership) -> Vec<String> {
+    pub(crate) fn run(&self, membership: &Membership) -> Vec<String> {
         let check = lock(&self.check);
         let mut problems = check.as_ref().map(|check| check(membership)).unwrap_or_default();
         let kept = self
@@ -65,12 +65,12 @@ impl HostCheck {
         problems
     }
 
-    pub fn set_meter(&self, meter: Meter) {
+    pub(crate) fn set_meter(&self, meter: Meter) {
         *lock(&self.meter) = Some(meter);
     }
 
     /// Adds what only the process knows.
-    pub fn measure(&self, resources: &mut Resources) {
+    pub(crate) fn measure(&self, resources: &mut Resources) {
         if let Some(meter) = lock(&self.meter).as_ref() {
             meter(resources);
         }

@@ -20,7 +20,7 @@ fn lag_limit_ms(cx: &Context) -> u64 {
 
 /// How far this node is behind, compared with the limit and with the other members.
 #[derive(Debug)]
-pub struct Lag {
+pub(crate) struct Lag {
     pub backlog: Backlog,
     /// The last time at which this node was not behind, or all other voters were too, and its lag then.
     shared_at: Ticks,
@@ -30,7 +30,7 @@ pub struct Lag {
 }
 
 impl Lag {
-    pub fn new(cx: &Context) -> Lag {
+    pub(crate) fn new(cx: &Context) -> Lag {
         Lag {
             backlog: Backlog::default(),
             shared_at: cx.now.ticks,
@@ -41,7 +41,7 @@ impl Lag {
 
     /// Whether the oldest entry that is not applied has waited too long, or the node has not caught up since it
     /// started. The probe finds the committed entries that have not reached this node's log.
-    pub fn is_behind(&self, cx: &Context, probe: &Freshness) -> bool {
+    pub(crate) fn is_behind(&self, cx: &Context, probe: &Freshness) -> bool {
         let is_replaying = probe.is_first() && cx.store.applied() < cx.raft.log().last().index.0;
         is_replaying || self.age_ms(cx, probe) >= lag_limit_ms(cx)
     }
@@ -52,7 +52,7 @@ impl Lag {
 
     /// Why requests wait too long on this node, which knows a leader. `sent_at` is when it sent the leader its oldest
     /// pending write, which may not be an entry yet.
-    pub fn problem(&self, cx: &Context, probe: &Freshness, sent_at: Option<Ticks>) -> Option<String> {
+    pub(crate) fn problem(&self, cx: &Context, probe: &Freshness, sent_at: Option<Ticks>) -> Option<String> {
         if self.is_behind(cx, probe) {
             return Some(describe(cx, self.age_ms(cx, probe) / 1000));
         }
@@ -73,7 +73,7 @@ impl Lag {
 
     /// Whether this node leads and should yield, because requests time out on it while another voter is far faster.
     /// Call it regularly in every role.
-    pub fn is_overdue(&mut self, cx: &Context, probe: &Freshness) -> bool {
+    pub(crate) fn is_overdue(&mut self, cx: &Context, probe: &Freshness) -> bool {
         let (now, lag_ms) = (cx.now.ticks, self.backlog.committed_age_ms(cx));
         let mut voters = cx
             .member_reports()

@@ -14,7 +14,7 @@ use crate::raft::NodeId;
 use crate::transport::Release;
 
 /// The cluster's feature level and the releases of its members.
-pub fn versions(cx: &Context) -> Versions {
+pub(crate) fn versions(cx: &Context) -> Versions {
     let ids = cx.raft.membership().addresses.keys();
     let others = cx.raft.membership().others(cx.raft.id());
     Versions {
@@ -34,7 +34,7 @@ fn release_of(cx: &Context, id: NodeId) -> Option<Release> {
 }
 
 /// The highest level that this node's release and configuration allow.
-pub fn allowed_level(cx: &Context) -> FeatureLevel {
+pub(crate) fn allowed_level(cx: &Context) -> FeatureLevel {
     let pin = cx
         .options
         .max_feature_level
@@ -52,7 +52,7 @@ fn level_allowed_by(cx: &Context, id: NodeId) -> Option<FeatureLevel> {
 }
 
 /// Call it on a new leader before it proposes anything else, and then regularly.
-pub fn raise_level(cx: &mut Context) {
+pub(crate) fn raise_level(cx: &mut Context) {
     if !cx.raft.is_leader() || cx.log_level() >= allowed_level(cx) {
         return;
     }
@@ -85,7 +85,7 @@ fn common_level(cx: &Context, unknown: FeatureLevel) -> FeatureLevel {
 }
 
 /// Why a node that has a leader serves no client.
-pub fn floor_problem(cx: &Context) -> Option<String> {
+pub(crate) fn floor_problem(cx: &Context) -> Option<String> {
     let (level, floor) = (cx.store.level(), FeatureLevel::FLOOR);
     let remedy = match cx.raft.is_leader() || !cx.has_applied_in_term() {
         true => "it has yet to apply the entry that raises the level".into(),
@@ -100,7 +100,7 @@ pub fn floor_problem(cx: &Context) -> Option<String> {
 }
 
 /// The error for `what`, which needs a higher level than the cluster has. It names the members to attend to.
-pub fn level_error(cx: &Context, needed: FeatureLevel, what: &str) -> Reply {
+pub(crate) fn level_error(cx: &Context, needed: FeatureLevel, what: &str) -> Reply {
     let ids = cx.raft.membership().addresses.keys();
     let remedies: Vec<String> = ids.filter_map(|id| level_remedy(cx, *id, needed)).collect();
     let (code, remedy) = match remedies.is_empty() {
@@ -128,7 +128,7 @@ fn level_remedy(cx: &Context, id: NodeId, needed: FeatureLevel) -> Option<String
     known_remedy(cx, id, needed).or_else(|| level_allowed_by(cx, id).is_none().then(start))
 }
 
-pub fn level_problem(cx: &Context) -> Option<String> {
+pub(crate) fn level_problem(cx: &Context) -> Option<String> {
     let (pin, level) = (allowed_level(cx), cx.store.level());
     (pin < level).then(|| {
         format!(

@@ -20,7 +20,7 @@ const GRACE_MAX_MS: u64 = 2000;
 
 /// The current outage, and what remains of the last one.
 #[derive(Debug, Default)]
-pub struct Outages {
+pub(crate) struct Outages {
     ongoing: Option<Outage>,
     /// When the last one ended, and in which term.
     ended: Ticks,
@@ -45,18 +45,18 @@ struct Outage {
 
 impl Outages {
     /// Call it when the members' reports have changed.
-    pub fn review(&mut self, cx: &Context) {
+    pub(crate) fn review(&mut self, cx: &Context) {
         self.delayed_write = delayed_writes(cx).next();
     }
 
     /// Whether a follower is still sending a large write.
-    pub fn has_delayed_write(&self) -> bool {
+    pub(crate) fn has_delayed_write(&self) -> bool {
         self.delayed_write.is_some()
     }
 
     /// `held_since` is the arrival of the oldest write that this leader has not appended yet.
     #[inline]
-    pub fn advance(&mut self, cx: &Context, backlog: &Backlog, held_since: Option<Ticks>) {
+    pub(crate) fn advance(&mut self, cx: &Context, backlog: &Backlog, held_since: Option<Ticks>) {
         self.held_since = held_since;
         let now = cx.now.ticks;
         if self.ongoing.is_none() {
@@ -135,7 +135,7 @@ fn is_blocked(cx: &Context) -> bool {
 }
 
 /// What a node reports about its oldest pending write, which it sent to the leader at this time.
-pub fn delayed_write(cx: &Context, sent_at: Option<Ticks>) -> u64 {
+pub(crate) fn delayed_write(cx: &Context, sent_at: Option<Ticks>) -> u64 {
     let is_delayed = |at: &Ticks| cx.now.ticks.since(*at) >= cx.raft.election_timeout_ms() / 2;
     sent_at.filter(is_delayed).map_or(0, |at| at.0 + 1)
 }

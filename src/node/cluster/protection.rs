@@ -40,7 +40,7 @@ const ROWS: [Row; 7] = [
     ("rename-command", |all| all.renames_digest, |_| "one list".into()),
 ];
 
-pub fn common_settings(cx: &Context) -> CommonSettings {
+pub(crate) fn common_settings(cx: &Context) -> CommonSettings {
     let settings = &cx.options;
     CommonSettings {
         lease_reads: settings.lease_reads,
@@ -53,7 +53,7 @@ pub fn common_settings(cx: &Context) -> CommonSettings {
     }
 }
 
-pub fn protection(cx: &Context) -> Protection {
+pub(crate) fn protection(cx: &Context) -> Protection {
     let caches = Vec::from_iter(cx.store.cache_databases());
     let policy = cx
         .store

@@ -7,7 +7,7 @@ use crate::kv::Control;
 use crate::node::context::{Context, Founding, OpenLog};
 
 /// Call it regularly.
-pub fn review_read_leases(cx: &mut Context) {
+pub(crate) fn review_read_leases(cx: &mut Context) {
     // The leader's own lease needs promises only until the log has a hold time, or if its quorum is far away.
     let report = cx.raft.leader().and_then(|leader| cx.peers.report(leader));
     let is_needed = cx.read_lease_hold_ms() == 0 || report.is_some_and(|report| report.needs_promises);

@@ -10,7 +10,7 @@ use crate::raft::{Term, Ticks};
 const BATCH_MS: u64 = 250;
 
 #[derive(Debug, Default)]
-pub struct Redelivery {
+pub(crate) struct Redelivery {
     /// The term in which this node last served as the leader.
     term: Option<Term>,
     /// When the next entry may be proposed.
@@ -23,7 +23,7 @@ pub struct Redelivery {
 
 impl Redelivery {
     #[inline]
-    pub fn advance(&mut self, cx: &mut OpenLog, outages: &Outages) {
+    pub(crate) fn advance(&mut self, cx: &mut OpenLog, outages: &Outages) {
         if !cx.raft.has_committed_in_term() {
             return;
         }
@@ -40,7 +40,7 @@ impl Redelivery {
         }
     }
 
-    pub fn on_outage(&mut self, cx: &Context) {
+    pub(crate) fn on_outage(&mut self, cx: &Context) {
         self.paused_at.get_or_insert(cx.now.ticks);
     }
 
@@ -67,7 +67,7 @@ impl Redelivery {
 
     /// When the leader next proposes [`ReturnOverdue`].
     #[inline]
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let due_ms = cx.store.next_redelivery()?.saturating_add(BATCH_MS);
         let at = cx.now.ticks.after(due_ms.saturating_sub(cx.time_ms()));
         let is_ready = cx.raft.has_committed_in_term() && self.is_serving(cx);

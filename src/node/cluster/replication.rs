@@ -70,7 +70,7 @@ impl Replication {
 
 /// What this node has learned of how far the other members have applied the log.
 #[derive(Debug, Default)]
-pub struct AppliedBy {
+pub(crate) struct AppliedBy {
     members: BTreeMap<NodeId, Applied>,
     /// The highest index that a client has waited for. One call for it serves all clients.
     wanted: Index,
@@ -86,7 +86,7 @@ struct Applied {
 impl AppliedBy {
     /// A reply for [`Replication::from_reply`] that counts the followers known to have applied this index. It asks the
     /// others, so that a later reply can count them.
-    pub fn report(&mut self, cx: &mut Context, index: Index, host: &mut impl Host) -> Reply {
+    pub(crate) fn report(&mut self, cx: &mut Context, index: Index, host: &mut impl Host) -> Reply {
         let (own, mut complete, mut catching_up) = (cx.raft.id(), 0, 0);
         // An index beyond the log may be that of an entry which a new leader has removed.
         self.wanted = self.wanted.min(cx.raft.log().last().index).max(index);
@@ -123,7 +123,7 @@ impl AppliedBy {
     }
 
     /// Handles the response to a call. Returns `false` if the call was not made here.
-    pub fn on_response(&mut self, sequence: u64, result: &Result<Bytes, CallError>) -> bool {
+    pub(crate) fn on_response(&mut self, sequence: u64, result: &Result<Bytes, CallError>) -> bool {
         self.members.values_mut().any(|member| {
             let Some((_, index, _)) = member.call.take_if(|(own, ..)| *own == sequence) else {
                 return false;
@@ -141,7 +141,7 @@ impl AppliedBy {
     }
 
     /// The member may have restarted with an older state.
-    pub fn forget(&mut self, id: NodeId) {
+    pub(crate) fn forget(&mut self, id: NodeId) {
         self.members.remove(&id);
     }
 }

@@ -10,19 +10,19 @@ const SKEW_MAX_MS: u64 = 2000;
 /// How long a disagreement must last before it is reported.
 const REPORT_AFTER_MS: u64 = 2000;
 
-pub fn agree(a_ms: u64, b_ms: u64) -> bool {
+pub(crate) fn agree(a_ms: u64, b_ms: u64) -> bool {
     a_ms.abs_diff(b_ms) <= SKEW_MAX_MS
 }
 
 /// `a - b`, saturating.
-pub fn difference(a: u64, b: u64) -> i64 {
+pub(crate) fn difference(a: u64, b: u64) -> i64 {
     let distance = i64::try_from(a.abs_diff(b)).unwrap_or(i64::MAX);
     if a < b { -distance } else { distance }
 }
 
 /// How far one clock is ahead of its reference, and for how long they have disagreed by about that much.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Skew {
+pub(crate) struct Skew {
     ahead_ms: i64,
     since: Option<Ticks>,
     lasted_ms: u64,
@@ -30,7 +30,7 @@ pub struct Skew {
 
 impl Skew {
     /// Records a reading. Returns the description of a disagreement that has just become worth reporting.
-    pub fn observe(&mut self, ahead_ms: i64, now: Ticks) -> Option<String> {
+    pub(crate) fn observe(&mut self, ahead_ms: i64, now: Ticks) -> Option<String> {
         let was_reported = self.has_lasted(REPORT_AFTER_MS);
         let is_steady = ahead_ms.abs_diff(self.ahead_ms) <= SKEW_MAX_MS;
         let since = self.since.filter(|_| is_steady).unwrap_or(now);
@@ -40,16 +40,16 @@ impl Skew {
         if was_reported { None } else { self.describe() }
     }
 
-    pub fn is_large(&self) -> bool {
+    pub(crate) fn is_large(&self) -> bool {
         self.since.is_some()
     }
 
-    pub fn has_lasted(&self, ms: u64) -> bool {
+    pub(crate) fn has_lasted(&self, ms: u64) -> bool {
         self.lasted_ms >= ms
     }
 
     /// For example "7200 s ahead of"; `None` unless the disagreement has lasted.
-    pub fn describe(&self) -> Option<String> {
+    pub(crate) fn describe(&self) -> Option<String> {
         let seconds = (self.ahead_ms.unsigned_abs() + 500) / 1000;
         let direction = if self.ahead_ms > 0 { "ahead of" } else { "behind" };
         self.has_lasted(REPORT_AFTER_MS)
@@ -59,13 +59,13 @@ impl Skew {
 
 /// The skew of each member's wall clock against the median.
 #[derive(Debug, Default)]
-pub struct MemberSkews {
+pub(crate) struct MemberSkews {
     median: NodeId,
     skews: BTreeMap<NodeId, Skew>,
 }
 
 impl MemberSkews {
-    pub fn observe(&mut self, clocks: &BTreeMap<NodeId, u64>, now: Ticks) {
+    pub(crate) fn observe(&mut self, clocks: &BTreeMap<NodeId, u64>, now: Ticks) {
         let mut sorted: Vec<(u64, NodeId)> = clocks.iter().map(|(id, ms)| (*ms, *id)).collect();
         sorted.sort_unstable();
         let Some(&(median_ms, median)) = sorted.get(sorted.len().saturating_sub(1) / 2) else {
@@ -85,7 +85,7 @@ impl MemberSkews {
         }
     }
 
-    pub fn problems(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
         self.skews
             .iter()
             .filter_map(|(id, skew)| Some(self.problem(*id, &skew.describe()?)))

@@ -6,7 +6,7 @@ use crate::kv::{AssignSlots, Code, Reply, Shard, Split};
 use crate::node::context::{Context, OpenLog};
 
 /// Call it regularly. A repeated entry has no effect.
-pub fn assign_slots(cx: &mut Context) {
+pub(crate) fn assign_slots(cx: &mut Context) {
     if let Some(slots) = cx.awaited_slots()
         && cx.founding.is_done()
         && cx.has_applied_in_term()
@@ -18,14 +18,14 @@ pub fn assign_slots(cx: &mut Context) {
 
 /// The error for a write while the state cannot tell whether another shard owns its keys.
 #[inline]
-pub fn unassigned_error(cx: &Context) -> Option<Reply> {
+pub(crate) fn unassigned_error(cx: &Context) -> Option<Reply> {
     let is_unassigned = cx.options.slots? != SlotRange::ALL && cx.store.shard().is_none();
     let text = "shard.slots is not in this cluster's log: see STATUS on the leader; nothing was written";
     is_unassigned.then(|| Reply::error(Code::ClusterDown, text))
 }
 
 /// Why this node is not ready as a member of the configured shard.
-pub fn unassigned_problem(cx: &Context) -> Option<String> {
+pub(crate) fn unassigned_problem(cx: &Context) -> Option<String> {
     let slots = cx
         .options
         .slots

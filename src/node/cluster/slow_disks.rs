@@ -12,7 +12,7 @@ use crate::node::context::Context;
 use crate::raft::NodeId;
 
 /// What this node reports: whether its disk is slow or, on a leader, whether every quorum includes a slow one.
-pub fn has_slow_log(cx: &Context, space: &Space) -> bool {
+pub(crate) fn has_slow_log(cx: &Context, space: &Space) -> bool {
     // A disk that is full, or has hung for longer than any request waits, needs an operator.
     let is_slow =
         (SLOW_WRITE_MS..DISK_WAIT_MAX_MS).contains(&cx.raft.disk_busy_ms()) && !space.is_exhausted();
@@ -24,7 +24,7 @@ pub fn has_slow_log(cx: &Context, space: &Space) -> bool {
 }
 
 /// Decides whether this node's requests wait for disks.
-pub fn review_disks(cx: &mut Context, space: &Space) {
+pub(crate) fn review_disks(cx: &mut Context, space: &Space) {
     let is_left_behind = !cx.raft.is_leader() && cx.raft.disk_busy_ms() >= cx.options.request_timeout_ms;
     let is_delayed = |leader| has_slow_log(cx, space) && !is_left_behind || reports_slow_log(cx, leader);
     // A learner, or a follower with a stalled disk, starts no election, so it keeps a leader that is silent.

@@ -53,7 +53,7 @@ impl Loss {
 
 /// What is known about free space.
 #[derive(Debug)]
-pub struct Space {
+pub(crate) struct Space {
     /// The latest measurement.
     free_bytes: u64,
     size_bytes: Option<u64>,
@@ -69,7 +69,7 @@ pub struct Space {
 
 impl Space {
     /// Assumes that there is space: the host measures it before anything is written.
-    pub fn new(now: Ticks) -> Space {
+    pub(crate) fn new(now: Ticks) -> Space {
         Space {
             free_bytes: u64::MAX,
             size_bytes: None,
@@ -81,55 +81,55 @@ impl Space {
         }
     }
 
-    pub fn has_used_half_of_reserve(&self) -> bool {
+    pub(crate) fn has_used_half_of_reserve(&self) -> bool {
         self.free_bytes < self.reserve_bytes / 2
     }
 
-    pub fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes
     }
 
-    pub fn size_bytes(&self) -> Option<u64> {
+    pub(crate) fn size_bytes(&self) -> Option<u64> {
         self.size_bytes
     }
 
-    pub fn set_size_bytes(&mut self, bytes: u64) {
+    pub(crate) fn set_size_bytes(&mut self, bytes: u64) {
         self.size_bytes = Some(bytes);
     }
 
     /// Whether this node is low on space.
-    pub fn is_low(&self, cx: &Context) -> bool {
+    pub(crate) fn is_low(&self, cx: &Context) -> bool {
         self.is_gone || self.free_bytes < cx.options.min_free_space_bytes
     }
 
     /// Whether this node leads and rejects writes for lack of space.
-    pub fn is_read_only(&self, cx: &Context) -> bool {
+    pub(crate) fn is_read_only(&self, cx: &Context) -> bool {
         !self.blocking.is_empty() && cx.raft.is_leader()
     }
 
     /// Whether a log write is waiting for space, or can never complete.
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.is_gone || self.free_bytes == 0
     }
 
-    pub fn is_gone(&self) -> bool {
+    pub(crate) fn is_gone(&self) -> bool {
         self.is_gone
     }
 
-    pub fn mark_gone(&mut self) {
+    pub(crate) fn mark_gone(&mut self) {
         if !std::mem::replace(&mut self.is_gone, true) {
             tracing::error!("{GONE}");
         }
     }
 
-    pub fn on_files_lost(&mut self, path: PathBuf, now: Ticks) {
+    pub(crate) fn on_files_lost(&mut self, path: PathBuf, now: Ticks) {
         let restored_at = None;
         if let Some(problem) = self.loss.insert(Loss { path, restored_at }).problem(now) {
             tracing::error!("{problem}");
         }
     }
 
-    pub fn on_files_restored(&mut self, now: Ticks) {
+    pub(crate) fn on_files_restored(&mut self, now: Ticks) {
         tracing::warn!("the lost files are written again, and the data directory is complete");
         self.is_gone = false;
         if let Some(loss) = &mut self.loss {
@@ -138,12 +138,12 @@ impl Space {
     }
 
     /// Whether lost files have yet to be written again.
-    pub fn lacks_files(&self) -> bool {
+    pub(crate) fn lacks_files(&self) -> bool {
         self.loss.as_ref().is_some_and(|loss| loss.restored_at.is_none())
     }
 
     /// Records a measurement of free space.
-    pub fn record(&mut self, cx: &Context, bytes: u64, host: &mut impl Host) {
+    pub(crate) fn record(&mut self, cx: &Context, bytes: u64, host: &mut impl Host) {
         let lacked_space = self.is_low(cx);
         self.free_bytes = bytes;
         match (lacked_space, self.is_low(cx)) {
@@ -165,7 +165,7 @@ impl Space {
     }
 
     /// When free space is measured next, unless a write measures it earlier.
-    pub fn deadline(&self, cx: &Context) -> Ticks {
+    pub(crate) fn deadline(&self, cx: &Context) -> Ticks {
         let interval_ms = match self.is_low(cx) {
             true => MEASURE_INTERVAL_MS,
             false => IDLE_INTERVAL_MS,
@@ -173,7 +173,7 @@ impl Space {
         self.measured.after(interval_ms)
     }
 
-    pub fn measure_if_due(&mut self, cx: &Context, host: &mut impl Host) {
+    pub(crate) fn measure_if_due(&mut self, cx: &Context, host: &mut impl Host) {
         if self.deadline(cx) <= cx.now.ticks {
             self.measured = cx.now.ticks;
             host.measure_free_space();
@@ -181,7 +181,7 @@ impl Space {
     }
 
     /// Decides whether the leader admits writes, and whether a follower appends.
-    pub fn review(&mut self, cx: &mut Context, needs_space: bool) {
+    pub(crate) fn review(&mut self, cx: &mut Context, needs_space: bool) {
         self.blocking = blocking_voters(cx, needs_space);
         let policy = match leader_is_read_only(cx) {
             _ if cx.raft.is_leader() || !self.has_used_half_of_reserve() => AppendPolicy::All,
@@ -193,7 +193,7 @@ impl Space {
     }
 
     /// Whether the leader, or a member that it needs for a quorum, has used half of its reserve.
-    pub fn is_reserve_depleted(&self, cx: &Context) -> bool {
+    pub(crate) fn is_reserve_depleted(&self, cx: &Context) -> bool {
         let has_reserve = |id: NodeId| {
             let is_depleted = cx.peers.report(id).is_some_and(|report| report.reserve_depleted);
             id == cx.raft.id() || (cx.raft.is_active(id) && !is_depleted)
@@ -202,7 +202,7 @@ impl Space {
     }
 
     /// The error for the writes that the leader of a read-only cluster rejects, and any node without a data directory.
-    pub fn error(&self) -> Reply {
+    pub(crate) fn error(&self) -> Reply {
         if self.is_gone {
             return Reply::error(Code::ReadOnly, GONE);
         }
@@ -214,7 +214,7 @@ impl Space {
         Reply::error(Code::ReadOnly, text)
     }
 
-    pub fn problems(&self, cx: &Context, problems: &mut Vec<String>) {
+    pub(crate) fn problems(&self, cx: &Context, problems: &mut Vec<String>) {
         if self.is_gone {
             // It counts as low on space, but the remedies for that would not help.
             return problems.push(GONE.into());

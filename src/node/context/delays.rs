@@ -9,7 +9,7 @@ use crate::raft::Ticks;
 
 /// The current delay, and what remains of the last one.
 #[derive(Debug, Default)]
-pub struct Delays {
+pub(crate) struct Delays {
     /// The start of the time that does not count, and the last time at which a delay lasted.
     period: Option<(Ticks, Ticks)>,
     excused_ms: u64,
@@ -31,13 +31,13 @@ impl Delays {
 impl Context {
     /// The most that delays add to a request's timeout.
     #[inline]
-    pub fn delay_max_ms(&self) -> u64 {
+    pub(crate) fn delay_max_ms(&self) -> u64 {
         self.stall_max_ms().max(self.options.disk_wait_ms)
     }
 
     /// Records whether a long request holds up the log. Call it in each iteration, before timers run.
     #[inline]
-    pub fn set_stalled(&mut self, is_stalled: bool) {
+    pub(crate) fn set_stalled(&mut self, is_stalled: bool) {
         if is_stalled || self.delays.period.is_some() {
             self.advance_delays(is_stalled);
         }
@@ -64,7 +64,7 @@ impl Context {
     }
 
     /// Records whether slow disks hold up this node's requests.
-    pub fn set_waits_for_disk(&mut self, is_waiting: bool) {
+    pub(crate) fn set_waits_for_disk(&mut self, is_waiting: bool) {
         self.delays.waits_for_disk = is_waiting && self.options.disk_wait_ms > 0;
         if self.waits_for_disk() {
             self.excuse(self.options.disk_wait_ms);
@@ -83,24 +83,24 @@ impl Context {
     }
 
     #[inline]
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.delays.is_stalled
     }
 
     /// Whether a stall lasts, or has ended less than a request timeout ago.
-    pub fn was_stalled(&self) -> bool {
+    pub(crate) fn was_stalled(&self) -> bool {
         self.now.ticks < self.delays.stall_ends_at
     }
 
     /// Whether requests are waiting for slow disks instead of timing out.
     #[inline]
-    pub fn waits_for_disk(&self) -> bool {
+    pub(crate) fn waits_for_disk(&self) -> bool {
         self.delays.waits_for_disk
     }
 
     /// The latest deadline that has passed, not counting the time of a delay or a gap.
     #[inline]
-    pub fn overdue(&self) -> Ticks {
+    pub(crate) fn overdue(&self) -> Ticks {
         match self.service {
             Service::Ended => self.request_deadline(),
             Service::Normal | Service::Ending => {
@@ -111,7 +111,7 @@ impl Context {
 
     /// When [`Context::overdue`] may reach this deadline.
     #[inline]
-    pub fn postponed(&self, deadline: Ticks) -> Ticks {
+    pub(crate) fn postponed(&self, deadline: Ticks) -> Ticks {
         let delayed = self.delays.period.map_or(deadline, |(_, last)| {
             deadline
                 .after(self.delays.excused_ms)

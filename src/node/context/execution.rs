@@ -12,12 +12,12 @@ const PHASES: u64 = 3;
 impl Context {
     /// How long a script may run, if the node has execution budgets.
     #[inline]
-    pub fn execution_time_ms(&self) -> Option<u64> {
+    pub(crate) fn execution_time_ms(&self) -> Option<u64> {
         self.options.execution_limits.map(|(_, time_ms)| time_ms)
     }
 
     #[inline]
-    pub fn execution_budget(&self) -> Option<ExecutionBudget> {
+    pub(crate) fn execution_budget(&self) -> Option<ExecutionBudget> {
         self.budget_within(self.memory.execution_bytes())
     }
 
@@ -39,13 +39,13 @@ impl Context {
     }
 
     /// The running time that a request timeout leaves to a script. One that takes longer causes a stall.
-    pub fn timely_ms(&self) -> u64 {
+    pub(crate) fn timely_ms(&self) -> u64 {
         self.options.request_timeout_ms / 4
     }
 
     /// The most that a stall adds to a request's timeout.
     #[inline]
-    pub fn stall_max_ms(&self) -> u64 {
+    pub(crate) fn stall_max_ms(&self) -> u64 {
         let time_ms = self.execution_time_ms().filter(|ms| *ms > self.timely_ms());
         time_ms.map_or(0, |ms| ms.saturating_mul(PHASES))
     }

@@ -9,7 +9,7 @@ use crate::transport::{ClusterId, Restored};
 
 /// Whether the cluster's id is known, and if not, what this node started from.
 #[derive(Clone, Copy, Debug)]
-pub enum Founding {
+pub(crate) enum Founding {
     /// The node started without data.
     Empty,
     /// The node started from a restored backup.
@@ -20,7 +20,7 @@ pub enum Founding {
 
 impl Founding {
     /// The state of a node whose data directory names the id `known`, and whose snapshot holds `store`.
-    pub fn new(known: Option<ClusterId>, store: &Store) -> Founding {
+    pub(crate) fn new(known: Option<ClusterId>, store: &Store) -> Founding {
         match (known.or(store.cluster_id()), store.applied()) {
             (Some(_), _) => Founding::Done,
             (None, 0) => Founding::Empty,
@@ -28,7 +28,7 @@ impl Founding {
         }
     }
 
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         matches!(self, Founding::Done)
     }
 
@@ -39,19 +39,19 @@ impl Founding {
 
     /// A restored node must keep its first snapshot until it has an id: its origin is computed from it at each start.
     /// Any other snapshot without an id would be taken for a restored backup.
-    pub fn allows_snapshot_of(&self, store: &Store) -> bool {
+    pub(crate) fn allows_snapshot_of(&self, store: &Store) -> bool {
         self.is_done() && store.cluster_id().is_some()
     }
 
     /// The leader's snapshot has replaced the state.
-    pub fn on_snapshot_installed(&mut self, store: &Store) {
+    pub(crate) fn on_snapshot_installed(&mut self, store: &Store) {
         if !self.is_done() {
             *self = Founding::new(None, store);
         }
     }
 
     /// The id to propose as the leader of `term`.
-    pub fn new_id(&self, term: Term, random: [u8; 16]) -> ClusterId {
+    pub(crate) fn new_id(&self, term: Term, random: [u8; 16]) -> ClusterId {
         match self {
             Founding::Restored(restored) => restored.cluster_id(term, random),
             Founding::Empty | Founding::Done => random,
@@ -60,7 +60,7 @@ impl Founding {
 
     /// What the transport checks peers against in place of an id.
     #[inline]
-    pub fn restored(&self, raft: &Raft) -> Option<Restored> {
+    pub(crate) fn restored(&self, raft: &Raft) -> Option<Restored> {
         match self {
             Founding::Restored(restored) => Some(restored.with_proposed(first_proposed_id(raft))),
             Founding::Empty | Founding::Done => None,

@@ -16,7 +16,7 @@ const STEP_MAX_MS: u64 = 250;
 
 /// The gaps that still count. Two are at least a step apart, which bounds their number.
 #[derive(Debug, Default)]
-pub struct Gaps {
+pub(crate) struct Gaps {
     /// Each with the running time at which it is forgotten, and its length.
     recent: VecDeque<(Ticks, u64)>,
     recent_ms: u64,
@@ -26,12 +26,12 @@ pub struct Gaps {
 
 impl Context {
     #[inline]
-    pub fn step_max_ms(&self) -> u64 {
+    pub(crate) fn step_max_ms(&self) -> u64 {
         self.timely_ms().clamp(STEP_MIN_MS, STEP_MAX_MS)
     }
 
     /// When the next iteration is due, so that an idle wait is not taken for a gap.
-    pub fn next_step(&self) -> Ticks {
+    pub(crate) fn next_step(&self) -> Ticks {
         self.now.ticks.after(self.step_max_ms() / 2)
     }
 
@@ -62,25 +62,25 @@ impl Context {
     }
 
     /// The time without all gaps so far, for a limit that can be longer than the request timeout.
-    pub fn running_time(&self) -> Ticks {
+    pub(crate) fn running_time(&self) -> Ticks {
         Ticks(self.now.ticks.0.saturating_sub(self.gaps.total_ms))
     }
 
     /// The total length of the gaps that may have interrupted a pending request.
     #[inline]
-    pub fn gaps_ms(&self) -> u64 {
+    pub(crate) fn gaps_ms(&self) -> u64 {
         self.gaps.recent_ms
     }
 
     /// The time to compare with a deadline that no named delay extends.
     #[inline]
-    pub fn without_gaps(&self) -> Ticks {
+    pub(crate) fn without_gaps(&self) -> Ticks {
         Ticks(self.now.ticks.0.saturating_sub(self.gaps.recent_ms))
     }
 
     /// When [`Context::without_gaps`] may reach this deadline.
     #[inline]
-    pub fn after_gaps(&self, deadline: Ticks) -> Ticks {
+    pub(crate) fn after_gaps(&self, deadline: Ticks) -> Ticks {
         self.gaps.recent.front().map_or(deadline, |(until, _)| {
             let forgotten_at = until.after(self.gaps.total_ms);
             forgotten_at.clamp(deadline, deadline.after(self.gaps.recent_ms))

@@ -9,7 +9,7 @@ use crate::raft::{Index, Payload, Term};
 
 /// The effect of all control entries in the log of the leader of `term`.
 #[derive(Debug)]
-pub struct LogEnd {
+pub(crate) struct LogEnd {
     term: Term,
     level: FeatureLevel,
     clock_offset_ms: i64,
@@ -29,7 +29,7 @@ impl LogEnd {
 
 impl Context {
     /// Reads the unapplied control entries if this node has just been elected. Returns whether it has.
-    pub fn scan_if_elected(&mut self) -> bool {
+    pub(crate) fn scan_if_elected(&mut self) -> bool {
         if !self.raft.is_leader() || self.log_end().is_some() {
             return false;
         }
@@ -57,18 +57,18 @@ impl Context {
     }
 
     /// On the leader, the level at which an entry proposed now will be applied. Elsewhere, the applied level.
-    pub fn log_level(&self) -> FeatureLevel {
+    pub(crate) fn log_level(&self) -> FeatureLevel {
         self.log_end().map_or(self.store.level(), |end| end.level)
     }
 
     /// The hold time of read leases, in the same sense as [`log_level`](Self::log_level).
-    pub fn logged_hold_ms(&self) -> u64 {
+    pub(crate) fn logged_hold_ms(&self) -> u64 {
         self.log_end()
             .map_or(self.store.read_lease_hold_ms(), |end| end.hold_ms)
     }
 
     /// The applied hold time if this node may use read leases, and otherwise 0.
-    pub fn read_lease_hold_ms(&self) -> u64 {
+    pub(crate) fn read_lease_hold_ms(&self) -> u64 {
         match self.raft.configured_hold_ms() > 0 {
             true => self.store.read_lease_hold_ms(),
             false => 0,
@@ -76,7 +76,7 @@ impl Context {
     }
 
     /// Cluster time minus log time, in the same sense as [`log_level`](Self::log_level).
-    pub fn clock_offset_ms(&self) -> i64 {
+    pub(crate) fn clock_offset_ms(&self) -> i64 {
         self.log_end()
             .map_or(self.store.clock_offset_ms(), |end| end.clock_offset_ms)
     }

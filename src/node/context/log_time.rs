@@ -39,7 +39,7 @@ impl LogTime {
 
 /// This node's log time, which is only an estimate after a start.
 #[derive(Debug)]
-pub struct LogClock {
+pub(crate) struct LogClock {
     log_time: LogTime,
     /// Whether this process has led, or has copied log time from a leader. Until then `log_time` is a lower bound.
     is_established: bool,
@@ -72,22 +72,22 @@ impl LogClock {
         self.log_time.now_ms.saturating_add(self.lag_ms)
     }
 
-    pub fn is_established(&self) -> bool {
+    pub(crate) fn is_established(&self) -> bool {
         self.is_established
     }
 
-    pub fn establish(&mut self, time_ms: u64, now: Ticks) {
+    pub(crate) fn establish(&mut self, time_ms: u64, now: Ticks) {
         self.is_verified &= time_ms >= self.now_ms();
         self.log_time = LogTime::new(time_ms, now);
         (self.is_established, self.lag_ms) = (true, 0);
     }
 
-    pub fn estimate(&mut self, time_ms: u64) {
+    pub(crate) fn estimate(&mut self, time_ms: u64) {
         self.lag_ms = time_ms.saturating_sub(self.log_time.now_ms);
     }
 
     /// Replaces the pending correction.
-    pub fn slew(&mut self, by_ms: i64) {
+    pub(crate) fn slew(&mut self, by_ms: i64) {
         self.log_time.slew_ms = by_ms;
     }
 }

@@ -12,14 +12,14 @@ use crate::transport::Report;
 use crate::wire::member::Allowance;
 
 /// Near the limit, new entries or replies may take all free memory in this time.
-pub const TURNOVER_MS: u64 = 500;
+pub(crate) const TURNOVER_MS: u64 = 500;
 
 /// How far they may run ahead of that rate.
-pub const BURST_MS: u64 = TURNOVER_MS / 4;
+pub(crate) const BURST_MS: u64 = TURNOVER_MS / 4;
 
 /// What the followers' latest reports allow a leader. `u64::MAX` is no limit, as on any other node.
 #[derive(Clone, Copy, Debug)]
-pub struct QuorumMemory {
+pub(crate) struct QuorumMemory {
     free_bytes: u64,
     /// The same, but unlimited for a follower that is not tight. A follower has its leader's figure here.
     paced_bytes: u64,
@@ -74,14 +74,14 @@ impl Context {
     /// Whether that limit counts the growth of a write in advance, as `limits.max_memory` does. `maxmemory` counts only
     /// what the write carries, as in Redis.
     #[inline]
-    pub fn has_strict_limit(&self) -> bool {
+    pub(crate) fn has_strict_limit(&self) -> bool {
         self.options.max_memory_bytes > 0 && self.store.eviction().max_memory.bytes == 0
     }
 
     /// What one entry may store: half of the free memory, because building a result can take twice its size. The entry
     /// itself subtracts what the entries before it store.
     #[inline]
-    pub fn allocation_bytes(&self) -> Option<u64> {
+    pub(crate) fn allocation_bytes(&self) -> Option<u64> {
         let ledger = self.memory.ledger();
         let own = self
             .memory
@@ -92,7 +92,7 @@ impl Context {
 
     /// See [`Usage::available_bytes`](crate::node::memory::Usage::available_bytes).
     #[inline]
-    pub fn available_bytes(&self, own_bytes: u64) -> Option<u64> {
+    pub(crate) fn available_bytes(&self, own_bytes: u64) -> Option<u64> {
         least(
             self.memory.available_bytes(own_bytes),
             self.quorum_memory.available_bytes,
@@ -100,20 +100,20 @@ impl Context {
     }
 
     /// What one request could get if it were alone.
-    pub fn spare_bytes(&self) -> Option<u64> {
+    pub(crate) fn spare_bytes(&self) -> Option<u64> {
         least(self.memory.spare_bytes(), self.quorum_memory.spare_bytes)
     }
 
     /// The free memory of the members that are tight.
     #[inline]
-    pub fn paced_bytes(&self) -> Option<u64> {
+    pub(crate) fn paced_bytes(&self) -> Option<u64> {
         let own = self.memory.is_tight().then(|| self.memory.free_bytes());
         least(own.flatten(), self.quorum_memory.paced_bytes)
     }
 
     /// The size at which eviction keeps the state.
     #[inline]
-    pub fn cache_target_bytes(&self) -> Option<u64> {
+    pub(crate) fn cache_target_bytes(&self) -> Option<u64> {
         least(
             self.memory.cache_target_bytes(),
             self.quorum_memory.cache_target_bytes,
@@ -121,12 +121,12 @@ impl Context {
     }
 
     #[inline]
-    pub fn are_followers_full(&self) -> bool {
+    pub(crate) fn are_followers_full(&self) -> bool {
         self.quorum_memory.is_full
     }
 
     /// By how much the state can grow until the resident memory of this node or of another stops writes.
-    pub fn headroom_bytes(&self) -> Option<u64> {
+    pub(crate) fn headroom_bytes(&self) -> Option<u64> {
         let leader = self.raft.leader().and_then(|id| self.peers.report(id));
         if self.are_followers_full()
             || leader.is_some_and(|report| report.memory_full)
@@ -143,13 +143,13 @@ impl Context {
 
     /// Whether this node is tight, or the followers are full.
     #[inline]
-    pub fn is_memory_scarce(&self) -> bool {
+    pub(crate) fn is_memory_scarce(&self) -> bool {
         self.memory.is_tight() || self.quorum_memory.is_full
     }
 
     /// The use of memory at which a script that starts now is stopped. It may take what this node has free and a quorum
     /// has available, and a little more.
-    pub fn script_cutoff(&self) -> Option<u64> {
+    pub(crate) fn script_cutoff(&self) -> Option<u64> {
         let available = least(self.memory.free_bytes(), self.quorum_memory.available_bytes)?
             .max(EXECUTION_MIN_BYTES as u64);
         let margin = self.memory.execution_min_bytes().min(available / 2);
@@ -158,11 +158,11 @@ impl Context {
 
     /// Half of this node's free memory.
     #[inline]
-    pub fn own_allocation_bytes(&self) -> u64 {
+    pub(crate) fn own_allocation_bytes(&self) -> u64 {
         self.memory.free_bytes().map_or(u64::MAX, |bytes| bytes / 2)
     }
 
-    pub fn own_allowance(&self) -> Allowance {
+    pub(crate) fn own_allowance(&self) -> Allowance {
         Allowance {
             allocation_bytes: self.own_allocation_bytes(),
             execution_bytes: self.memory.execution_bytes().unwrap_or(u64::MAX),
@@ -172,7 +172,7 @@ impl Context {
     }
 
     /// Call it when the members' reports may have changed.
-    pub fn review_quorum_memory(&mut self) {
+    pub(crate) fn review_quorum_memory(&mut self) {
         if !self.raft.is_leader() {
             let leader = self.raft.leader().and_then(|id| self.peers.report(id));
             self.quorum_memory = QuorumMemory {

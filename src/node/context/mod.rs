@@ -25,27 +25,30 @@ use crate::node::links::Links;
 use crate::node::memory::Usage;
 use crate::raft::{EntryId, Index, NodeId, Payload, Raft, Term, Ticks};
 use delays::Delays;
-pub use founding::Founding;
+pub(crate) use founding::Founding;
 use gaps::Gaps;
-pub use host::{Host, Now, Received, SnapshotEvent};
+pub(crate) use host::Received;
+pub use host::{Host, Now, SnapshotEvent};
 use log_end::LogEnd;
 use log_time::LogClock;
 use memory::QuorumMemory;
-pub use memory::{BURST_MS, TURNOVER_MS};
-pub use open_log::OpenLog;
+pub(crate) use memory::{BURST_MS, TURNOVER_MS};
+pub(crate) use open_log::OpenLog;
 pub use options::{APPLY_WRITTEN_BYTES, Options};
-pub use origin::{Local, Origin};
-pub use peer_request::{CENSUS, PROBE, PeerRequest, TopicsUpdate, is_for_any_member, is_unordered_write};
-pub use peers::list;
+pub(crate) use origin::{Local, Origin};
+pub(crate) use peer_request::{
+    CENSUS, PROBE, PeerRequest, TopicsUpdate, is_for_any_member, is_unordered_write,
+};
+pub(crate) use peers::list;
 use peers::{Peers, TimedReport};
-pub use reply_rate::ReplyRate;
+pub(crate) use reply_rate::ReplyRate;
 
 /// A node waits at least this long for a leader, however fast elections are.
 const GIVE_UP_MIN_MS: u64 = 1000;
 
 /// Whether a node in Sentinel mode, or with `delivery at-least-once`, has had no leader for longer than an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Service {
+pub(crate) enum Service {
     Normal,
     /// The connections learn of it at the end of this iteration, before they get any error.
     Ending,
@@ -55,7 +58,7 @@ pub enum Service {
 
 /// The state that the replica lends to each of its parts.
 #[derive(Debug)]
-pub struct Context {
+pub(crate) struct Context {
     pub options: Options,
     pub now: Now,
     pub raft: Raft,
@@ -84,7 +87,7 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(options: Options, raft: Raft, store: Store, now: Now) -> Context {
+    pub(crate) fn new(options: Options, raft: Raft, store: Store, now: Now) -> Context {
         Context {
             clock: LogClock::new(now.ticks, store.time_ms()),
             founding: Founding::new(options.cluster_id, &store),
@@ -109,7 +112,7 @@ impl Context {
         }
     }
 
-    pub fn tick(&mut self, now: Now) {
+    pub(crate) fn tick(&mut self, now: Now) {
         self.measure_step(now.ticks);
         self.now = now;
         self.trials = TrialBudget::default();
@@ -118,60 +121,66 @@ impl Context {
     }
 
     /// Returns a new number for a call to a peer. It also orders parked requests.
-    pub fn next_sequence(&mut self) -> u64 {
+    pub(crate) fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
 
     /// Calls a peer in the current term. Returns the call's number, or `None` if it cannot be sent now.
-    pub fn call(&mut self, to: NodeId, request: Bytes, deadline: Ticks, host: &mut impl Host) -> Option<u64> {
+    pub(crate) fn call(
+        &mut self,
+        to: NodeId,
+        request: Bytes,
+        deadline: Ticks,
+        host: &mut impl Host,
+    ) -> Option<u64> {
         let sequence = self.next_sequence();
         host.call(to, self.raft.term(), sequence, request, deadline)
             .then_some(sequence)
     }
 
     /// Records the term of the entry that is applied next. Returns whether it differs from the previous entry's.
-    pub fn enter_applied_term(&mut self, term: Term) -> bool {
+    pub(crate) fn enter_applied_term(&mut self, term: Term) -> bool {
         std::mem::replace(&mut self.applied_term, term) != term
     }
 
     /// Whether the state includes everything that earlier leaders committed.
-    pub fn has_applied_in_term(&self) -> bool {
+    pub(crate) fn has_applied_in_term(&self) -> bool {
         self.applied_term == self.raft.term()
     }
 
     /// A longer entry is not even decoded on the event loop: it can have a million arguments.
-    pub fn quick_entry_max_bytes(&self) -> usize {
+    pub(crate) fn quick_entry_max_bytes(&self) -> usize {
         // The node reads its own commands, which are short, when it applies them.
         const MIN_BYTES: usize = 256;
         MIN_BYTES.max(self.options.apply_written_bytes as usize / 8)
     }
 
-    pub fn request_deadline(&self) -> Ticks {
+    pub(crate) fn request_deadline(&self) -> Ticks {
         self.now.ticks.after(self.options.request_timeout_ms)
     }
 
     /// How long an ordinary election may take.
-    pub fn election_ms(&self) -> u64 {
+    pub(crate) fn election_ms(&self) -> u64 {
         self.raft.election_timeout_ms().saturating_mul(5) / 2
     }
 
     /// The time without a leader after which [`Service`] ends.
-    pub fn give_up_ms(&self) -> u64 {
+    pub(crate) fn give_up_ms(&self) -> u64 {
         self.election_ms().max(GIVE_UP_MIN_MS)
     }
 
     /// When a request with this deadline has arrived, at the latest.
-    pub fn arrival(&self, deadline: Ticks) -> Ticks {
+    pub(crate) fn arrival(&self, deadline: Ticks) -> Ticks {
         Ticks(deadline.0.saturating_sub(self.options.request_timeout_ms)).min(self.now.ticks)
     }
 
     /// Log time now.
-    pub fn time_ms(&self) -> u64 {
+    pub(crate) fn time_ms(&self) -> u64 {
         self.clock.now_ms().max(self.store.time_ms())
     }
 
-    pub fn established_time_ms(&self) -> Option<u64> {
+    pub(crate) fn established_time_ms(&self) -> Option<u64> {
         self.clock.is_established().then(|| self.time_ms())
     }
 
@@ -179,7 +188,7 @@ impl Context {
     ///
     /// A follower must not stay ahead of its leader, or TTLs would be shortened when it takes over. It goes back only
     /// by as much as a delay of the report cannot explain.
-    pub fn follow_leader_time(&mut self) -> bool {
+    pub(crate) fn follow_leader_time(&mut self) -> bool {
         let now = self.now.ticks;
         let received = self.raft.leader().and_then(|leader| self.peers.received(leader));
         let Some((earliest_ms, delay_ms)) =
@@ -194,7 +203,7 @@ impl Context {
     }
 
     /// Advances a new leader's log time to that of the entries it has yet to apply, so that it does not jump later.
-    pub fn inherit_log_time(&mut self) {
+    pub(crate) fn inherit_log_time(&mut self) {
         let unapplied = (self.store.applied() + 1..).map_while(|index| self.raft.log().entry(Index(index)));
         let times = unapplied.filter_map(|entry| match &entry.payload {
             Payload::Command(bytes) => kv::decode_time(bytes),
@@ -203,13 +212,13 @@ impl Context {
         self.clock.advance(self.now.ticks, times.max().unwrap_or(0));
     }
 
-    pub fn cluster_time_ms(&self) -> u64 {
+    pub(crate) fn cluster_time_ms(&self) -> u64 {
         self.time_ms().saturating_add_signed(self.clock_offset_ms())
     }
 
     /// Makes the entry for a client's write.
     #[inline]
-    pub fn encode_write(&mut self, write: &Write, time_ms: u64, tag: Option<OriginTag>) -> Bytes {
+    pub(crate) fn encode_write(&mut self, write: &Write, time_ms: u64, tag: Option<OriginTag>) -> Bytes {
         let execution = match write.mutation() {
             Mutation::Transaction { .. } => self.transaction_budget(),
             _ => None,
@@ -219,41 +228,41 @@ impl Context {
 
     /// Whether the write comes from a link that may append nothing more.
     #[inline]
-    pub fn is_unlinked(&self, write: &Write) -> bool {
+    pub(crate) fn is_unlinked(&self, write: &Write) -> bool {
         write
             .note()
             .is_some_and(|note| !self.links.admits(&self.raft, note.link))
     }
 
-    pub fn leader_in_term(&self) -> Option<(Term, NodeId)> {
+    pub(crate) fn leader_in_term(&self) -> Option<(Term, NodeId)> {
         self.raft.leader().map(|leader| (self.raft.term(), leader))
     }
 
     /// Whether the cluster is new or restored, and has stored nothing for a client since.
-    pub fn is_new_cluster(&self) -> bool {
+    pub(crate) fn is_new_cluster(&self) -> bool {
         self.founding.is_unnamed(&self.raft)
     }
 
     /// Whether this node must hold its clients' writes, linearizable reads and waits, because it has not applied the
     /// entry that raises the level to the floor. That includes the first moments of every node without a snapshot.
     #[inline]
-    pub fn is_below_floor(&self) -> bool {
+    pub(crate) fn is_below_floor(&self) -> bool {
         self.store.level() < FeatureLevel::FLOOR
     }
 
     /// Whether a leader cannot serve requests yet, or any longer.
-    pub fn holds_requests(&self) -> bool {
+    pub(crate) fn holds_requests(&self) -> bool {
         self.raft.is_transferring() || !self.founding.is_done() || self.is_below_floor()
     }
 
     /// Whether a leader may have a lag that the next restart would take from a new TTL.
     #[inline]
-    pub fn awaits_clocks(&self) -> bool {
+    pub(crate) fn awaits_clocks(&self) -> bool {
         !self.clock.is_verified
     }
 
     /// Whether a leader takes the writes of streams. Otherwise they wait at their senders.
-    pub fn accepts_streams(&self) -> bool {
+    pub(crate) fn accepts_streams(&self) -> bool {
         !self.holds_requests()
             && !self.awaits_clocks()
             && self.awaited_slots().is_none_or(|slots| slots == SlotRange::ALL)
@@ -261,32 +270,32 @@ impl Context {
 
     /// The configured slots, while the log has yet to assign them.
     #[inline]
-    pub fn awaited_slots(&self) -> Option<SlotRange> {
+    pub(crate) fn awaited_slots(&self) -> Option<SlotRange> {
         self.options.slots.filter(|slots| self.store.may_own(*slots))
     }
 
     /// Whether this node is empty, and gets its first state from a split or from a member that has it.
     #[inline]
-    pub fn awaits_copy(&self) -> bool {
+    pub(crate) fn awaits_copy(&self) -> bool {
         self.options.awaits_split && self.store.applied() == 0 && !self.raft.is_recovering()
     }
 
-    pub fn pauses_writes(&self) -> bool {
+    pub(crate) fn pauses_writes(&self) -> bool {
         self.now.ticks < self.writes_paused_until
     }
 
     /// Whether this leader was removed and is stepping down. It will not learn its successor, so peers must retry.
-    pub fn is_retiring(&self) -> bool {
+    pub(crate) fn is_retiring(&self) -> bool {
         self.raft.is_transferring() && !self.raft.membership().addresses.contains_key(&self.raft.id())
     }
 
     /// Whether this node has not joined a cluster yet.
-    pub fn waits_to_be_added(&self) -> bool {
+    pub(crate) fn waits_to_be_added(&self) -> bool {
         self.raft.membership().voters.is_empty() && !self.raft.is_recovering()
     }
 
     /// The command that adds or readmits a member.
-    pub fn add_command(&self, id: NodeId) -> String {
+    pub(crate) fn add_command(&self, id: NodeId) -> String {
         let addresses = match self.raft.membership().addresses.get(&id) {
             Some(addresses) => addresses,
             None => &self.options.addresses,
@@ -295,7 +304,7 @@ impl Context {
     }
 
     /// The latest report of each other member that has sent one.
-    pub fn member_reports(&self) -> impl Iterator<Item = (NodeId, &TimedReport)> {
+    pub(crate) fn member_reports(&self) -> impl Iterator<Item = (NodeId, &TimedReport)> {
         let others = self.raft.membership().others(self.raft.id());
         others.filter_map(|id| Some((id, self.peers.received(id)?)))
     }

@@ -13,27 +13,27 @@ use crate::kv::{Control, Mutation, Write};
 use crate::raft::{EntryId, ProposeError};
 
 /// A [`Context`] with the permission to append.
-pub struct OpenLog<'a>(&'a mut Context);
+pub(crate) struct OpenLog<'a>(&'a mut Context);
 
 impl<'a> OpenLog<'a> {
     #[inline]
-    pub fn new(cx: &'a mut Context, is_script_running: bool) -> Option<Self> {
+    pub(crate) fn new(cx: &'a mut Context, is_script_running: bool) -> Option<Self> {
         (!is_script_running).then_some(OpenLog(cx))
     }
 
     /// For the rare entries that must not wait for a script. It starts again after them, as after a new membership.
-    pub fn interrupting(cx: &'a mut Context) -> Self {
+    pub(crate) fn interrupting(cx: &'a mut Context) -> Self {
         OpenLog(cx)
     }
 
     /// Appends a command, stamped with log time so that all nodes apply it with the same, never decreasing time.
-    pub fn propose(&mut self, command: impl Into<Mutation>) -> Result<EntryId, ProposeError> {
+    pub(crate) fn propose(&mut self, command: impl Into<Mutation>) -> Result<EntryId, ProposeError> {
         let (time_ms, write) = (self.time_ms(), Write::new(command.into(), None));
         let entry = self.entries.encode_write(time_ms, &write);
         self.propose_encoded(entry)
     }
 
-    pub fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
+    pub(crate) fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
         let time_ms = match control {
             // A new leader has yet to compare the clocks. Two restores of one backup also write the same entry.
             Control::RaiseLevel(_) => self.store.time_ms(),
@@ -56,7 +56,7 @@ impl<'a> OpenLog<'a> {
     }
 
     #[inline]
-    pub fn propose_encoded(&mut self, entry: Bytes) -> Result<EntryId, ProposeError> {
+    pub(crate) fn propose_encoded(&mut self, entry: Bytes) -> Result<EntryId, ProposeError> {
         self.raft.propose(entry)
     }
 }

@@ -6,14 +6,14 @@ use crate::node::api::{Answer, Answers, Outcome, Stamp};
 
 /// The source of a request.
 #[derive(Debug)]
-pub enum Origin<C> {
+pub(crate) enum Origin<C> {
     Local(Local),
     /// A peer's call.
     Remote(C),
 }
 
 impl<C> Origin<C> {
-    pub fn reply(self, reply: Reply, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn reply(self, reply: Reply, host: &mut impl Host<CallId = C>) {
         match self {
             Origin::Local(local) => local.reply(reply),
             Origin::Remote(call) => host.answer(call, kv::encode_reply(&reply)),
@@ -23,22 +23,22 @@ impl<C> Origin<C> {
 
 /// A request from a client of this node. The reply is dropped if the client has disconnected.
 #[derive(Debug)]
-pub struct Local {
+pub(crate) struct Local {
     pub answers: Answers,
     pub ticket: u64,
 }
 
 impl Local {
-    pub fn reply(self, reply: Reply) {
+    pub(crate) fn reply(self, reply: Reply) {
         self.reply_with(Outcome::Reply(reply));
     }
 
-    pub fn reply_with(self, outcome: Outcome) {
+    pub(crate) fn reply_with(self, outcome: Outcome) {
         self.send(outcome, Stamp::default());
     }
 
     /// Replies to a write that was known to be applied at `at`.
-    pub fn reply_at(self, reply: Reply, at: Stamp) {
+    pub(crate) fn reply_at(self, reply: Reply, at: Stamp) {
         self.send(Outcome::Reply(reply), at);
     }
 

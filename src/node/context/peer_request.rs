@@ -8,7 +8,7 @@ use crate::raft::{Addresses, Index, NodeId};
 
 /// A request that is forwarded to the leader, or that the leader sends to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerRequest {
+pub(crate) enum PeerRequest {
     /// Transfer leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
     Change(MembershipChange),
@@ -36,7 +36,7 @@ pub enum PeerRequest {
 
 /// A page of `feeds::shared_topics`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicsUpdate {
+pub(crate) struct TopicsUpdate {
     pub from: NodeId,
     /// As in the member's write streams.
     pub sender: u64,
@@ -61,14 +61,14 @@ const USES_FROM: u8 = 24;
 const WENT_ON: u8 = 25;
 const TOPICS: u8 = 26;
 /// A diagnostic call, which `diagnostics` decodes and serves even under overload.
-pub const PROBE: u8 = 32;
+pub(crate) const PROBE: u8 = 32;
 /// A request about clients and subscriptions, which the driver passes to the client layer.
-pub const CENSUS: u8 = 33;
+pub(crate) const CENSUS: u8 = 33;
 
 const ADDRESS_MAX_BYTES: usize = 1024;
 
 impl PeerRequest {
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = Vec::new();
         match self {
             PeerRequest::Transfer(target) => put_head(&mut bytes, TRANSFER, target.map_or(0, |id| id.0)),
@@ -111,7 +111,7 @@ impl PeerRequest {
     }
 
     /// Decodes a request. The error says what is malformed.
-    pub fn decode(bytes: &Bytes) -> Result<PeerRequest, String> {
+    pub(crate) fn decode(bytes: &Bytes) -> Result<PeerRequest, String> {
         let id = || number(bytes).map(NodeId);
         match bytes.first() {
             Some(&TRANSFER) => Ok(PeerRequest::Transfer(Some(id()?).filter(|id| id.0 > 0))),
@@ -139,12 +139,12 @@ impl PeerRequest {
 }
 
 /// Whether it is a write outside a stream, which release 0.1.7 sends while it has applied only feature level 1.
-pub fn is_unordered_write(request: &Bytes) -> bool {
+pub(crate) fn is_unordered_write(request: &Bytes) -> bool {
     request.first() == Some(&UNORDERED_WRITE)
 }
 
 /// Whether any member serves the request, not only the leader.
-pub fn is_for_any_member(request: &Bytes) -> bool {
+pub(crate) fn is_for_any_member(request: &Bytes) -> bool {
     matches!(request.first(), Some(&(HASH_AT | USES | USES_FROM | WENT_ON)))
 }
 

@@ -13,7 +13,7 @@ const GAP_PERIOD_MS: u64 = 2000;
 
 /// A report and the time of its arrival.
 #[derive(Clone, Copy, Debug)]
-pub struct TimedReport {
+pub(crate) struct TimedReport {
     pub report: Report,
     pub at: Ticks,
     /// How much longer than usual it may have been in transit, for example in the socket of a paused process. It is
@@ -23,17 +23,17 @@ pub struct TimedReport {
 
 impl TimedReport {
     /// The sender's wall clock at `now`. Time in transit makes this an underestimate.
-    pub fn wall_ms(&self, now: Ticks) -> u64 {
+    pub(crate) fn wall_ms(&self, now: Ticks) -> u64 {
         self.report.wall_ms.saturating_add(now.since(self.at))
     }
 
     /// The sender's monotonic clock at `now`, if it reports that. Also an underestimate.
-    pub fn ticks(&self, now: Ticks) -> Option<Ticks> {
+    pub(crate) fn ticks(&self, now: Ticks) -> Option<Ticks> {
         Some(Ticks(self.report.ticks?.saturating_add(now.since(self.at))))
     }
 
     /// The sender's log time at `now`, if it knew it. Also an underestimate.
-    pub fn log_time_ms(&self, now: Ticks) -> Option<u64> {
+    pub(crate) fn log_time_ms(&self, now: Ticks) -> Option<u64> {
         Some(self.report.log_time_ms?.saturating_add(now.since(self.at)))
     }
 }
@@ -69,7 +69,7 @@ impl ClockGap {
 
 /// Releases and reports by member. [`Peers::prune`] bounds it by the membership and the open connections.
 #[derive(Debug, Default)]
-pub struct Peers {
+pub(crate) struct Peers {
     /// From the latest handshake.
     releases: BTreeMap<NodeId, Release>,
     reports: BTreeMap<NodeId, TimedReport>,
@@ -77,20 +77,20 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn set_release(&mut self, peer: NodeId, release: Release) {
+    pub(crate) fn set_release(&mut self, peer: NodeId, release: Release) {
         self.releases.insert(peer, release);
     }
 
-    pub fn release(&self, peer: NodeId) -> Option<&Release> {
+    pub(crate) fn release(&self, peer: NodeId) -> Option<&Release> {
         self.releases.get(&peer)
     }
 
     /// Whether the peer seems to be down.
-    pub fn is_silent(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_silent(&self, peer: NodeId) -> bool {
         !self.reports.contains_key(&peer)
     }
 
-    pub fn set_report(&mut self, peer: NodeId, report: Report, at: Ticks) {
+    pub(crate) fn set_report(&mut self, peer: NodeId, report: Report, at: Ticks) {
         let gap_ms = at.0.wrapping_sub(report.wall_ms).cast_signed();
         if report.log_time_ms.is_none() {
             // The peer has just started, possibly with another clock.
@@ -102,20 +102,20 @@ impl Peers {
     }
 
     /// Keeps the usual clock difference, because the first report after a reconnection may be read late too.
-    pub fn forget_report(&mut self, peer: NodeId) {
+    pub(crate) fn forget_report(&mut self, peer: NodeId) {
         self.reports.remove(&peer);
     }
 
-    pub fn received(&self, peer: NodeId) -> Option<&TimedReport> {
+    pub(crate) fn received(&self, peer: NodeId) -> Option<&TimedReport> {
         self.reports.get(&peer)
     }
 
-    pub fn report(&self, peer: NodeId) -> Option<&Report> {
+    pub(crate) fn report(&self, peer: NodeId) -> Option<&Report> {
         self.received(peer).map(|received| &received.report)
     }
 
     /// Drops outdated reports, and the releases and clock differences of nodes that are no longer of interest.
-    pub fn prune(&mut self, now: Ticks, keep: impl Fn(NodeId) -> bool) {
+    pub(crate) fn prune(&mut self, now: Ticks, keep: impl Fn(NodeId) -> bool) {
         self.releases.retain(|id, _| keep(*id));
         self.gaps.retain(|id, _| keep(*id));
         self.reports
@@ -124,7 +124,7 @@ impl Peers {
 }
 
 /// Formats node ids for a message.
-pub fn list<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
+pub(crate) fn list<'a>(ids: impl Iterator<Item = &'a NodeId>) -> String {
     let ids: Vec<String> = ids.map(NodeId::to_string).collect();
     match ids.len() {
         1 => format!("node {}", ids.concat()),

@@ -13,36 +13,36 @@ use crate::kv::Reply;
 use crate::raft::Ticks;
 
 #[derive(Debug, Default)]
-pub struct ReplyRate {
+pub(crate) struct ReplyRate {
     /// When the rate allows for all replies so far.
     settled_at: Ticks,
 }
 
 impl ReplyRate {
     #[inline]
-    pub fn charge(&mut self, cx: &Context, reply: &Reply) {
+    pub(crate) fn charge(&mut self, cx: &Context, reply: &Reply) {
         self.settled_at = self.settled_at.max(cx.now.ticks).after(cost_ms(cx, reply));
     }
 
     /// Whether the reply is free, or there is no pause.
     #[inline]
-    pub fn admits(&self, cx: &Context, reply: &Reply) -> bool {
+    pub(crate) fn admits(&self, cx: &Context, reply: &Reply) -> bool {
         !self.is_paused(cx) || cost_ms(cx, reply) == 0
     }
 
     /// Whether replies have used up the rate, also between two pauses.
     #[inline]
-    pub fn is_limiting(&self, cx: &Context) -> bool {
+    pub(crate) fn is_limiting(&self, cx: &Context) -> bool {
         self.settled_at > cx.now.ticks
     }
 
     #[inline]
-    pub fn paused_until(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn paused_until(&self, cx: &Context) -> Option<Ticks> {
         Some(Ticks(self.settled_at.0.saturating_sub(BURST_MS))).filter(|until| *until > cx.now.ticks)
     }
 
     #[inline]
-    pub fn is_paused(&self, cx: &Context) -> bool {
+    pub(crate) fn is_paused(&self, cx: &Context) -> bool {
         self.paused_until(cx).is_some()
     }
 }

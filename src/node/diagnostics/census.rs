@@ -12,7 +12,7 @@ use crate::node::context::{CENSUS, Context, Host, Local};
 use crate::raft::NodeId;
 
 /// How long a census waits for a member that is not known to be unreachable.
-pub const CENSUS_TIMEOUT_MS: u64 = 500;
+pub(crate) const CENSUS_TIMEOUT_MS: u64 = 500;
 
 #[derive(Debug)]
 struct Census {
@@ -24,7 +24,7 @@ struct Census {
 
 /// Bounded by the transport's limit on calls. The host ends each call by its deadline, so a census needs no timer.
 #[derive(Debug, Default)]
-pub struct Censuses {
+pub(crate) struct Censuses {
     /// By the sequence number of the first call.
     pending: BTreeMap<u64, Census>,
     /// The census and the member of each call in flight.
@@ -33,7 +33,7 @@ pub struct Censuses {
 
 impl Censuses {
     /// Calls `only` or all other members, except those that are unreachable.
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         cx: &mut Context,
         links: &Links,
@@ -67,7 +67,7 @@ impl Censuses {
     }
 
     /// Returns whether the call belonged to a census. `response` is `None` if it failed.
-    pub fn on_response(&mut self, sequence: u64, response: Option<&Bytes>) -> bool {
+    pub(crate) fn on_response(&mut self, sequence: u64, response: Option<&Bytes>) -> bool {
         let Some((id, member)) = self.calls.remove(&sequence) else {
             return false;
         };
@@ -86,7 +86,7 @@ impl Censuses {
     }
 
     /// Replies to all callers with the responses that have arrived.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         std::mem::take(&mut self.pending)
             .into_values()
             .for_each(Census::finish);

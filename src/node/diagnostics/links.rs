@@ -18,7 +18,7 @@ const PING_INTERVAL_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum LinkState {
+pub(crate) enum LinkState {
     Up,
     /// Connected, but nothing arrives.
     Silent,
@@ -27,7 +27,7 @@ pub enum LinkState {
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct LinkView {
+pub(crate) struct LinkView {
     pub state: LinkState,
     /// The time since the peer's last report or response, if this node expects any.
     silent_ms: Option<u64>,
@@ -53,14 +53,14 @@ impl Link {
 
 /// Bounded by the membership and the open connections.
 #[derive(Debug, Default)]
-pub struct Links {
+pub(crate) struct Links {
     links: BTreeMap<NodeId, Link>,
     review_at: Ticks,
     ping_at: Ticks,
 }
 
 impl Links {
-    pub fn view(&self, cx: &Context, peer: NodeId) -> LinkView {
+    pub(crate) fn view(&self, cx: &Context, peer: NodeId) -> LinkView {
         let is_measured = cx.now.ticks.since(self.ping_at) < SILENT_MS;
         self.links
             .get(&peer)
@@ -71,19 +71,19 @@ impl Links {
             })
     }
 
-    pub fn is_up(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_up(&self, peer: NodeId) -> bool {
         self.links
             .get(&peer)
             .is_some_and(|link| link.state == LinkState::Up)
     }
 
     /// Like [`Links::is_up`], but also true as soon as a silent peer reports again.
-    pub fn is_responsive(&self, cx: &Context, peer: NodeId) -> bool {
+    pub(crate) fn is_responsive(&self, cx: &Context, peer: NodeId) -> bool {
         let report = cx.peers.received(peer);
         self.is_up(peer) || report.is_some_and(|report| cx.now.ticks.since(report.at) < SILENT_MS)
     }
 
-    pub fn on_connected(&mut self, cx: &Context, peer: NodeId, recorder: &mut Recorder) {
+    pub(crate) fn on_connected(&mut self, cx: &Context, peer: NodeId, recorder: &mut Recorder) {
         let link = self.links.entry(peer).or_default();
         link.heard = cx.now.ticks;
         if std::mem::replace(&mut link.state, LinkState::Up) != LinkState::Up {
@@ -91,7 +91,7 @@ impl Links {
         }
     }
 
-    pub fn on_unreachable(&mut self, cx: &Context, peer: NodeId, recorder: &mut Recorder) {
+    pub(crate) fn on_unreachable(&mut self, cx: &Context, peer: NodeId, recorder: &mut Recorder) {
         if let Some(link) = self.links.get_mut(&peer)
             && std::mem::replace(&mut link.state, LinkState::Down) != LinkState::Down
         {
@@ -105,7 +105,7 @@ impl Links {
     }
 
     /// Notices peers that have fallen silent or respond again.
-    pub fn review_if_due(&mut self, cx: &Context, recorder: &mut Recorder) {
+    pub(crate) fn review_if_due(&mut self, cx: &Context, recorder: &mut Recorder) {
         if cx.now.ticks < self.review_at {
             return;
         }
@@ -131,7 +131,7 @@ impl Links {
         }
     }
 
-    pub fn ping_if_due(&mut self, cx: &mut Context, host: &mut impl Host) {
+    pub(crate) fn ping_if_due(&mut self, cx: &mut Context, host: &mut impl Host) {
         if cx.now.ticks < self.ping_at {
             return;
         }
@@ -146,7 +146,7 @@ impl Links {
     }
 
     /// Returns whether the call was a ping.
-    pub fn on_response(&mut self, cx: &Context, sequence: u64, succeeded: bool) -> bool {
+    pub(crate) fn on_response(&mut self, cx: &Context, sequence: u64, succeeded: bool) -> bool {
         for link in self.links.values_mut() {
             if let Some((_, sent)) = link.ping.take_if(|(own, _)| *own == sequence) {
                 link.rtt_us = sent.until(cx.now.at).filter(|_| succeeded).map(|ns| ns / 1000);

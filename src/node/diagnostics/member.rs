@@ -15,7 +15,7 @@ const TAIL_ENTRIES: u64 = 48;
 const REQUESTS_MAX: usize = 8;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct MemberView {
+pub(crate) struct MemberView {
     pub id: u64,
     pub cluster: String,
     /// Unix time on this member.
@@ -55,7 +55,7 @@ pub struct MemberView {
 
 /// What has happened since the viewer's previous cursor.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct History {
+pub(crate) struct History {
     pub(crate) cursor: Cursor,
     pub events: Vec<Event>,
     pub samples: Vec<Sample>,
@@ -63,7 +63,7 @@ pub struct History {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PeerView {
+pub(crate) struct PeerView {
     pub id: u64,
     pub voter: bool,
     pub peer: String,

@@ -22,17 +22,17 @@ use crate::node::cluster::HostCheck;
 use crate::node::context::{Context, Host, Local};
 use crate::raft::NodeId;
 use crate::storage::Deletions;
-pub use census::CENSUS_TIMEOUT_MS;
+pub(crate) use census::CENSUS_TIMEOUT_MS;
 use census::Censuses;
-pub use links::LinkState;
+pub(crate) use links::LinkState;
 use links::Links;
 use member::History;
-pub use member::MemberView;
-pub use overview::{ClusterMember, ClusterView, Health as ClusterHealth};
+pub(crate) use member::MemberView;
+pub(crate) use overview::{ClusterMember, ClusterView, Health as ClusterHealth};
 pub(super) use probe::Probe;
 use recorder::Recorder;
 use samples::Sampler;
-pub use survey::VIEW_MAX_BYTES;
+pub(crate) use survey::VIEW_MAX_BYTES;
 use survey::{Surveys, cursor_of, to_json};
 use trace::Trace;
 
@@ -56,7 +56,7 @@ pub(super) struct Diagnostics {
 }
 
 impl Diagnostics {
-    pub fn new(cx: &Context) -> Diagnostics {
+    pub(crate) fn new(cx: &Context) -> Diagnostics {
         Diagnostics {
             started_ms: cx.now.wall_ms,
             recorder: Recorder::new(cx),
@@ -70,49 +70,55 @@ impl Diagnostics {
         }
     }
 
-    pub fn set_host_check(&mut self, check: HostCheck) {
+    pub(crate) fn set_host_check(&mut self, check: HostCheck) {
         self.host_check = check;
     }
 
     /// Call it at the end of each iteration.
-    pub fn observe(&mut self, cx: &mut Context, stages: &Stages) {
+    pub(crate) fn observe(&mut self, cx: &mut Context, stages: &Stages) {
         self.recorder.observe(cx);
         self.links.review_if_due(cx, &mut self.recorder);
         self.sampler.sample_if_due(cx, stages);
     }
 
-    pub fn trace(&mut self) -> &mut Trace {
+    pub(crate) fn trace(&mut self) -> &mut Trace {
         &mut self.trace
     }
 
-    pub fn count_read(&mut self) {
+    pub(crate) fn count_read(&mut self) {
         self.sampler.count_read();
     }
 
-    pub fn on_connected(&mut self, cx: &Context, peer: NodeId) {
+    pub(crate) fn on_connected(&mut self, cx: &Context, peer: NodeId) {
         self.links.on_connected(cx, peer, &mut self.recorder);
     }
 
-    pub fn on_unreachable(&mut self, cx: &Context, peer: NodeId) {
+    pub(crate) fn on_unreachable(&mut self, cx: &Context, peer: NodeId) {
         self.links.on_unreachable(cx, peer, &mut self.recorder);
     }
 
     /// Returns whether the call was a probe or part of a census. `response` is `None` if it failed.
-    pub fn on_response(&mut self, cx: &Context, sequence: u64, response: Option<&Bytes>) -> bool {
+    pub(crate) fn on_response(&mut self, cx: &Context, sequence: u64, response: Option<&Bytes>) -> bool {
         self.links.on_response(cx, sequence, response.is_some())
             || self.surveys.on_response(cx, sequence, response)
             || self.censuses.on_response(sequence, response)
     }
 
     /// Returns the response to a peer's probe.
-    pub fn on_probe(&mut self, cx: &mut Context, facts: Facts, probe: Probe, host: &mut impl Host) -> Bytes {
+    pub(crate) fn on_probe(
+        &mut self,
+        cx: &mut Context,
+        facts: Facts,
+        probe: Probe,
+        host: &mut impl Host,
+    ) -> Bytes {
         match probe {
             Probe::Ping => Bytes::new(),
             Probe::Describe(cursor) => to_json(&self.describe(cx, facts, cursor, host)),
         }
     }
 
-    pub fn inspect(
+    pub(crate) fn inspect(
         &mut self,
         cx: &mut Context,
         facts: Facts,
@@ -142,7 +148,7 @@ impl Diagnostics {
         }
     }
 
-    pub fn census(
+    pub(crate) fn census(
         &mut self,
         cx: &mut Context,
         request: &[u8],
@@ -153,7 +159,7 @@ impl Diagnostics {
         self.censuses.start(cx, &self.links, request, only, caller, host);
     }
 
-    pub fn stop(&mut self, cx: &Context) {
+    pub(crate) fn stop(&mut self, cx: &Context) {
         self.censuses.stop();
         self.surveys.stop(cx);
     }

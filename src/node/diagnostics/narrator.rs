@@ -9,7 +9,7 @@ type Description = (Kind, Option<NodeId>, String);
 
 /// Remembers why this node last had no leader.
 #[derive(Debug)]
-pub struct Narrator {
+pub(crate) struct Narrator {
     since: Ticks,
     /// Completes "41 ms after".
     cause: String,
@@ -18,7 +18,7 @@ pub struct Narrator {
 }
 
 impl Narrator {
-    pub fn new(cx: &Context) -> Narrator {
+    pub(crate) fn new(cx: &Context) -> Narrator {
         Narrator::after(cx.now.ticks, format!("node {} started", cx.raft.id()))
     }
 
@@ -30,7 +30,7 @@ impl Narrator {
         }
     }
 
-    pub fn describe(&mut self, cx: &Context, decision: Decision) -> Description {
+    pub(crate) fn describe(&mut self, cx: &Context, decision: Decision) -> Description {
         let (id, now) = (cx.raft.id(), cx.now.ticks);
         match decision {
             Decision::AdoptedTerm => (Kind::Term, None, "adopted a peer's higher term".into()),
@@ -158,7 +158,7 @@ fn span(ms: u64) -> String {
 }
 
 /// Formats ids as "1, 2 and 3".
-pub fn join<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
+pub(crate) fn join<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
     let ids: Vec<String> = ids.into_iter().map(NodeId::to_string).collect();
     match ids.split_last() {
         None => "none".into(),

@@ -11,7 +11,7 @@ use crate::node::api::Cursors;
 
 /// The JSON of `RAFT CLUSTER` and `/cluster`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ClusterView {
+pub(crate) struct ClusterView {
     pub cluster: String,
     /// The node that gathered the views; `None` if `raftline dev` did.
     pub observer: Option<u64>,
@@ -25,7 +25,7 @@ pub struct ClusterView {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Health {
+pub(crate) enum Health {
     Healthy,
     /// There is a leader, but a member has a problem or a link is not up.
     Degraded,
@@ -36,7 +36,7 @@ pub enum Health {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct ClusterMember {
+pub(crate) struct ClusterMember {
     pub id: u64,
     pub voter: bool,
     pub peer: String,
@@ -54,7 +54,7 @@ pub struct ClusterMember {
 /// The one word that displays use for a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum MemberState {
+pub(crate) enum MemberState {
     /// It is in contact with a quorum.
     Up,
     /// It is running, but in contact with no other member.
@@ -83,7 +83,7 @@ impl MemberState {
 }
 
 impl ClusterView {
-    pub fn new(observer: Option<u64>, mut views: Vec<MemberView>) -> ClusterView {
+    pub(crate) fn new(observer: Option<u64>, mut views: Vec<MemberView>) -> ClusterView {
         // The most advanced member knows the membership best.
         views.sort_by_key(|view| Reverse((view.term, view.leader == Some(view.id), view.commit)));
         let (cluster, term) = views

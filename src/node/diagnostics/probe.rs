@@ -17,12 +17,12 @@ pub(crate) enum Probe {
 
 impl Probe {
     /// Returns `None` for any other call.
-    pub fn decode(request: &[u8]) -> Option<Probe> {
+    pub(crate) fn decode(request: &[u8]) -> Option<Probe> {
         serde_json::from_slice(request.strip_prefix(&[PROBE])?).ok()
     }
 
     /// Returns the call's sequence number, or `None` if the peer is disconnected.
-    pub fn send(self, cx: &mut Context, to: NodeId, host: &mut impl Host) -> Option<u64> {
+    pub(crate) fn send(self, cx: &mut Context, to: NodeId, host: &mut impl Host) -> Option<u64> {
         let mut request = vec![PROBE];
         serde_json::to_writer(&mut request, &self).ok()?;
         let deadline = cx.now.ticks.after(Inspection::PEER_TIMEOUT_MS);

@@ -9,7 +9,7 @@ use crate::raft::{Index, Membership, NodeId, Term};
 const EVENTS_MAX: usize = 512;
 
 #[derive(Debug)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     events: Ring<Event, EVENTS_MAX>,
     narrator: Narrator,
     seen: Watched,
@@ -38,7 +38,7 @@ impl Watched {
 }
 
 impl Recorder {
-    pub fn new(cx: &Context) -> Recorder {
+    pub(crate) fn new(cx: &Context) -> Recorder {
         let mut recorder = Recorder {
             events: Ring::default(),
             narrator: Narrator::new(cx),
@@ -54,11 +54,11 @@ impl Recorder {
         recorder
     }
 
-    pub fn events(&self) -> &Ring<Event, EVENTS_MAX> {
+    pub(crate) fn events(&self) -> &Ring<Event, EVENTS_MAX> {
         &self.events
     }
 
-    pub fn record(&mut self, cx: &Context, kind: Kind, peer: Option<NodeId>, text: String) {
+    pub(crate) fn record(&mut self, cx: &Context, kind: Kind, peer: Option<NodeId>, text: String) {
         self.record_in(cx, cx.raft.term(), kind, peer, text);
     }
 
@@ -84,7 +84,7 @@ impl Recorder {
     }
 
     /// Records what has happened since the previous iteration.
-    pub fn observe(&mut self, cx: &mut Context) {
+    pub(crate) fn observe(&mut self, cx: &mut Context) {
         for (term, decision) in cx.raft.take_journal() {
             let (kind, peer, text) = self.narrator.describe(cx, decision);
             self.record_in(cx, term, kind, peer, text);

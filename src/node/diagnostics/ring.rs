@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// Keeps the latest `MAX` items.
 #[derive(Debug)]
-pub struct Ring<T, const MAX: usize> {
+pub(crate) struct Ring<T, const MAX: usize> {
     items: VecDeque<T>,
     end: u64,
 }
@@ -19,7 +19,7 @@ impl<T, const MAX: usize> Default for Ring<T, MAX> {
 }
 
 impl<T, const MAX: usize> Ring<T, MAX> {
-    pub fn push(&mut self, item: T) {
+    pub(crate) fn push(&mut self, item: T) {
         if self.items.len() == MAX {
             self.items.pop_front();
         }
@@ -28,17 +28,17 @@ impl<T, const MAX: usize> Ring<T, MAX> {
     }
 
     /// The number of items ever pushed.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.end
     }
 
     /// At most `count` items, oldest first.
-    pub fn latest(&self, count: usize) -> impl DoubleEndedIterator<Item = &T> {
+    pub(crate) fn latest(&self, count: usize) -> impl DoubleEndedIterator<Item = &T> {
         self.items.range(self.items.len().saturating_sub(count)..)
     }
 
     /// The remaining items that were pushed after [`end`](Self::end) returned `position`.
-    pub fn since(&self, position: u64) -> impl Iterator<Item = &T> {
+    pub(crate) fn since(&self, position: u64) -> impl Iterator<Item = &T> {
         self.latest(usize::try_from(self.end.saturating_sub(position)).unwrap_or(MAX))
     }
 }

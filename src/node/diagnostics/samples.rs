@@ -13,7 +13,7 @@ const SAMPLES_MAX: usize = 300;
 
 /// The activity in the `span_ms` before `at_ms`. Only a leader has writes, latencies and lag.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Sample {
+pub(crate) struct Sample {
     at_ms: u64,
     span_ms: u64,
     reads: u64,
@@ -40,7 +40,7 @@ impl Percentiles {
 }
 
 #[derive(Debug, Default)]
-pub struct Sampler {
+pub(crate) struct Sampler {
     samples: Ring<Sample, SAMPLES_MAX>,
     reads: u64,
     /// The time and the totals at the previous sample.
@@ -51,15 +51,15 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    pub fn samples(&self) -> &Ring<Sample, SAMPLES_MAX> {
+    pub(crate) fn samples(&self) -> &Ring<Sample, SAMPLES_MAX> {
         &self.samples
     }
 
-    pub fn count_read(&mut self) {
+    pub(crate) fn count_read(&mut self) {
         self.reads += 1;
     }
 
-    pub fn sample_if_due(&mut self, cx: &Context, stages: &Stages) {
+    pub(crate) fn sample_if_due(&mut self, cx: &Context, stages: &Stages) {
         let span_ms = cx.now.ticks.since(self.at);
         if span_ms < INTERVAL_MS {
             return;

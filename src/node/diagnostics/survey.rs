@@ -16,7 +16,7 @@ use crate::raft::NodeId;
 
 const SURVEYS_MAX: usize = 64;
 /// Several times the size of a view with full histories. A larger response is ignored.
-pub const VIEW_MAX_BYTES: usize = 1 << 20;
+pub(crate) const VIEW_MAX_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 struct Survey {
@@ -29,11 +29,11 @@ struct Survey {
 }
 
 #[derive(Debug, Default)]
-pub struct Surveys(Vec<Survey>);
+pub(crate) struct Surveys(Vec<Survey>);
 
 impl Surveys {
     /// Calls the members whose link is up. Waiting for the others would delay every survey during an outage.
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         cx: &mut Context,
         links: &Links,
@@ -64,7 +64,7 @@ impl Surveys {
     }
 
     /// Returns whether the call belonged to a survey.
-    pub fn on_response(&mut self, cx: &Context, sequence: u64, response: Option<&Bytes>) -> bool {
+    pub(crate) fn on_response(&mut self, cx: &Context, sequence: u64, response: Option<&Bytes>) -> bool {
         let found = self
             .0
             .iter_mut()
@@ -83,7 +83,7 @@ impl Surveys {
     }
 
     /// Replies to all callers with the views that have arrived.
-    pub fn stop(&mut self, cx: &Context) {
+    pub(crate) fn stop(&mut self, cx: &Context) {
         self.finish(cx, |_| true);
     }
 
@@ -103,6 +103,6 @@ pub(crate) fn cursor_of(cursors: Option<&Cursors>, id: NodeId) -> Option<Cursor>
 }
 
 /// Views consist of numbers, strings and lists, whose serialization cannot fail.
-pub fn to_json(view: &impl Serialize) -> Bytes {
+pub(crate) fn to_json(view: &impl Serialize) -> Bytes {
     serde_json::to_vec(view).unwrap_or_default().into()
 }

@@ -18,7 +18,7 @@ const WINDOW_MS: u64 = 250;
 const PER_WINDOW_MAX: u32 = 8;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Traced {
+pub(crate) struct Traced {
     at_ms: u64,
     from: u64,
     to: u64,
@@ -39,7 +39,7 @@ struct Append {
 }
 
 #[derive(Debug, Default)]
-pub struct Trace {
+pub(crate) struct Trace {
     messages: Ring<Traced, MESSAGES_MAX>,
     until: Ticks,
     window_end: Ticks,
@@ -47,15 +47,15 @@ pub struct Trace {
 }
 
 impl Trace {
-    pub fn messages(&self) -> &Ring<Traced, MESSAGES_MAX> {
+    pub(crate) fn messages(&self) -> &Ring<Traced, MESSAGES_MAX> {
         &self.messages
     }
 
-    pub fn keep_on(&mut self, now: Ticks) {
+    pub(crate) fn keep_on(&mut self, now: Ticks) {
         self.until = now.after(LINGER_MS);
     }
 
-    pub fn on_sent(&mut self, cx: &Context, envelopes: &[Envelope]) {
+    pub(crate) fn on_sent(&mut self, cx: &Context, envelopes: &[Envelope]) {
         if cx.now.ticks >= self.until {
             return;
         }
@@ -68,13 +68,13 @@ impl Trace {
 
     /// Starts to trace a received message. Pass the result to [`on_handled`](Self::on_handled).
     #[inline]
-    pub fn on_received(&mut self, cx: &Context, envelope: &Envelope) -> Option<Traced> {
+    pub(crate) fn on_received(&mut self, cx: &Context, envelope: &Envelope) -> Option<Traced> {
         let (now, message) = (cx.now.ticks, &envelope.message);
         (now < self.until && !message.is_request() && self.admits(now, envelope.from, message))
             .then(|| summarize(cx, envelope))
     }
 
-    pub fn on_handled(&mut self, cx: &Context, mut traced: Traced) {
+    pub(crate) fn on_handled(&mut self, cx: &Context, mut traced: Traced) {
         if let Some(append) = &mut traced.append {
             append.match_after = match_index(cx, NodeId(traced.from));
         }

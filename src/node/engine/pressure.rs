@@ -31,7 +31,7 @@ const COOLDOWN_MS: u64 = 1000;
 
 /// The limits that the driver publishes to the connections.
 #[derive(Debug)]
-pub struct Pressure {
+pub(crate) struct Pressure {
     /// An estimate of how many more requests may be pending. The driver enforces the exact limit.
     capacity: AtomicI64,
     /// How many requests the driver has not taken yet.
@@ -54,7 +54,7 @@ impl Default for Pressure {
 }
 
 impl Pressure {
-    pub fn must_reject(&self) -> bool {
+    pub(crate) fn must_reject(&self) -> bool {
         let must_reject = self.capacity.load(Ordering::Relaxed) <= 0;
         if must_reject {
             self.has_rejected.store(true, Ordering::Relaxed);
@@ -63,13 +63,13 @@ impl Pressure {
     }
 
     /// The bytes that a connection may read per round; `None` if there is no limit.
-    pub fn read_limit_bytes(&self) -> Option<usize> {
+    pub(crate) fn read_limit_bytes(&self) -> Option<usize> {
         let bytes = self.read_limit_bytes.load(Ordering::Relaxed);
         (bytes < READ_MAX_BYTES).then_some(bytes)
     }
 
     /// Halves or doubles the read limit, according to the duration of the last round.
-    pub fn on_round(&self, round: Duration) {
+    pub(crate) fn on_round(&self, round: Duration) {
         let bytes = self.read_limit_bytes.load(Ordering::Relaxed);
         let next = if round > ROUND_MAX {
             bytes / 2
@@ -82,13 +82,13 @@ impl Pressure {
         self.read_limit_bytes.store(next, Ordering::Relaxed);
     }
 
-    pub fn submitted(&self, requests: usize) {
+    pub(crate) fn submitted(&self, requests: usize) {
         self.capacity.fetch_sub(requests as i64, Ordering::Relaxed);
         self.queued.fetch_add(requests as i64, Ordering::Relaxed);
     }
 
     /// Counts requests that have left the queue.
-    pub fn taken(&self, requests: usize) {
+    pub(crate) fn taken(&self, requests: usize) {
         self.queued.fetch_sub(requests as i64, Ordering::Relaxed);
     }
 

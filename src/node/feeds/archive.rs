@@ -13,7 +13,7 @@ use crate::storage::{self, DiskError, HistoryFiles, OpenError};
 
 /// Saves and loads the history. Its methods block on the disk.
 #[derive(Clone, Debug)]
-pub struct Archive<F = RealFs> {
+pub(crate) struct Archive<F = RealFs> {
     files: HistoryFiles<F>,
     min_free_space_bytes: u64,
     /// Nothing is saved.
@@ -21,7 +21,7 @@ pub struct Archive<F = RealFs> {
 }
 
 impl<F: Fs> Archive<F> {
-    pub fn new(fs: F, storage: &storage::Options, min_free_space_bytes: u64) -> Archive<F> {
+    pub(crate) fn new(fs: F, storage: &storage::Options, min_free_space_bytes: u64) -> Archive<F> {
         Archive {
             files: HistoryFiles::new(fs, storage),
             min_free_space_bytes,
@@ -30,7 +30,7 @@ impl<F: Fs> Archive<F> {
     }
 
     /// Returns the history that leads to `store`, the state of the newest snapshot, and removes all other files.
-    pub fn load(&self, store: &Store) -> History {
+    pub(crate) fn load(&self, store: &Store) -> History {
         let history = self.read(store).unwrap_or_else(|reason| {
             tracing::warn!(
                 reason,
@@ -54,7 +54,7 @@ impl<F: Fs> Archive<F> {
     }
 
     /// Saves the history of a snapshot that is about to be written, if the disk has space for both.
-    pub fn save(&self, header: &SnapshotHeader, view: &View, history: History) {
+    pub(crate) fn save(&self, header: &SnapshotHeader, view: &View, history: History) {
         if !self.is_off
             && let Err(error) = self.write(header, view, history)
         {
@@ -72,7 +72,7 @@ impl<F: Fs> Archive<F> {
     }
 
     /// Removes every saved history except that of the snapshot at `keep`.
-    pub fn remove_except(&self, keep: Option<Index>) {
+    pub(crate) fn remove_except(&self, keep: Option<Index>) {
         if let Err(error) = self.files.remove_except(keep) {
             tracing::warn!(%error, "failed to remove an obsolete feed history file");
         }

@@ -52,7 +52,7 @@ impl Renames {
 
 /// The table of the node's first client service. Clones refer to the same state.
 #[derive(Clone, Debug, Default)]
-pub struct ClientCommands(Arc<Shared>);
+pub(crate) struct ClientCommands(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {

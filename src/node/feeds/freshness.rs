@@ -15,7 +15,7 @@ const PROBES_PER_TIMEOUT: u64 = 8;
 
 /// Schedules the probes, at most one at a time.
 #[derive(Debug)]
-pub struct Freshness {
+pub(crate) struct Freshness {
     timeout_ms: u64,
     probe: Probe,
     /// When the pending probe started, or the next one starts.
@@ -37,10 +37,10 @@ enum Probe {
 }
 
 impl Freshness {
-    pub const NO_QUORUM: &str = "this node cannot reach a leader with a quorum";
+    pub(crate) const NO_QUORUM: &str = "this node cannot reach a leader with a quorum";
 
     /// Probes time out like requests, but never before an ordinary election can finish.
-    pub fn new(request_timeout_ms: u64, election_timeout_ms: u64) -> Freshness {
+    pub(crate) fn new(request_timeout_ms: u64, election_timeout_ms: u64) -> Freshness {
         // An election starts within two election timeouts. The rest is for the vote and the first commit.
         let election_ms = election_timeout_ms.saturating_mul(5) / 2;
         Freshness {
@@ -54,7 +54,7 @@ impl Freshness {
     }
 
     /// When [`Freshness::check`] must be called next, given the same `gaps_ms`.
-    pub fn deadline(&self, gaps_ms: u64) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, gaps_ms: u64) -> Option<Ticks> {
         match self.probe {
             Probe::Idle => Some(self.start),
             Probe::AwaitingQuorum | Probe::AwaitingApply(..) => {
@@ -64,7 +64,7 @@ impl Freshness {
     }
 
     /// Records a read index, if it is the probe's.
-    pub fn confirmed(&mut self, ready: ReadReady, now: Ticks) {
+    pub(crate) fn confirmed(&mut self, ready: ReadReady, now: Ticks) {
         if ready.ticket == TICKET {
             self.probe = Probe::AwaitingApply(ready.read_index, now);
         }
@@ -72,7 +72,7 @@ impl Freshness {
 
     /// Completes the probe if its read index is applied.
     #[inline]
-    pub fn on_applied(&mut self, applied: Index, now: Ticks) {
+    pub(crate) fn on_applied(&mut self, applied: Index, now: Ticks) {
         if matches!(self.probe, Probe::AwaitingApply(index, _) if index <= applied) {
             self.last_ms = Some(now.since(self.start));
             self.start = now.max(self.start.after(self.timeout_ms.div_ceil(PROBES_PER_TIMEOUT)));
@@ -81,18 +81,18 @@ impl Freshness {
     }
 
     /// Whether no probe has completed since the node started.
-    pub fn is_first(&self) -> bool {
+    pub(crate) fn is_first(&self) -> bool {
         self.last_ms.is_none()
     }
 
     /// Whether both the last probe and the pending one have taken less than `limit_ms`.
-    pub fn is_timely(&self, now: Ticks, limit_ms: u64) -> bool {
+    pub(crate) fn is_timely(&self, now: Ticks, limit_ms: u64) -> bool {
         self.last_ms
             .is_some_and(|ms| ms.max(now.since(self.start)) < limit_ms)
     }
 
     /// For how long the probe has waited for its read index to be applied.
-    pub fn unapplied_ms(&self, now: Ticks) -> u64 {
+    pub(crate) fn unapplied_ms(&self, now: Ticks) -> u64 {
         match self.probe {
             Probe::AwaitingApply(_, since) => now.since(since),
             Probe::Idle | Probe::AwaitingQuorum => 0,
@@ -101,7 +101,7 @@ impl Freshness {
 
     /// Starts a probe if one is due. Returns the reason if the open feeds must end. The time of a stall does not count,
     /// because no other node is more current then. Nor do the `gaps_ms` in which this node did not run.
-    pub fn check(
+    pub(crate) fn check(
         &mut self,
         raft: &mut Raft,
         now: Ticks,

@@ -38,10 +38,10 @@ use crate::base::lock;
 use crate::kv::{Code, Cursor, DbIndex, Error, Event, History, Store};
 use crate::node::memory::{Ledger, Recency};
 
-pub use archive::Archive;
+pub(crate) use archive::Archive;
 pub(crate) use broker::{Broker, Subscription};
 pub(crate) use commands::{CallCounts, ClientCommands, CommandTable, Renames};
-pub use freshness::Freshness;
+pub(crate) use freshness::Freshness;
 pub(crate) use mailbox::Delivery;
 use prefixes::matching;
 pub(crate) use query::TopicQuery;
@@ -96,7 +96,7 @@ struct Reader {
 
 impl Feeds {
     /// Starts with an empty history at this applied index.
-    pub fn new(applied: u64) -> Feeds {
+    pub(crate) fn new(applied: u64) -> Feeds {
         Feeds::from_history(
             History::new(applied),
             Broker::default(),
@@ -107,7 +107,7 @@ impl Feeds {
     }
 
     /// No readers, and a history that leads to the current state.
-    pub fn from_history(
+    pub(crate) fn from_history(
         history: History,
         broker: Broker,
         tracker: Tracker,
@@ -130,33 +130,33 @@ impl Feeds {
         }
     }
 
-    pub fn broker(&self) -> &Broker {
+    pub(crate) fn broker(&self) -> &Broker {
         &self.broker
     }
 
-    pub fn tracker(&self) -> &Tracker {
+    pub(crate) fn tracker(&self) -> &Tracker {
         &self.tracker
     }
 
-    pub fn recency(&self) -> &Recency {
+    pub(crate) fn recency(&self) -> &Recency {
         &self.recency
     }
 
-    pub fn stale_readers(&self) -> &StaleReaders {
+    pub(crate) fn stale_readers(&self) -> &StaleReaders {
         &self.stale_readers
     }
 
-    pub fn commands(&self) -> &ClientCommands {
+    pub(crate) fn commands(&self) -> &ClientCommands {
         &self.commands
     }
 
     /// Calls `read` with the history locked. It must return quickly, because applying entries needs the lock.
-    pub fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
+    pub(crate) fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> T {
         read(&lock(&self.shared).history)
     }
 
     /// Records what the last entry has changed, and delivers its messages.
-    pub fn record(&self, store: &mut Store) {
+    pub(crate) fn record(&self, store: &mut Store) {
         if !store.messages().is_empty() && (store.shard().is_none() || self.broker.relay().on_applied(store))
         {
             self.broker.on_applied(store);
@@ -174,7 +174,7 @@ impl Feeds {
     }
 
     /// Limits the memory of the history. If `is_urgent`, it also releases the excess at once.
-    pub fn limit_history(&self, bytes: usize, is_urgent: bool) {
+    pub(crate) fn limit_history(&self, bytes: usize, is_urgent: bool) {
         let history = &mut lock(&self.shared).history;
         history.set_budget(bytes);
         if is_urgent {
@@ -183,7 +183,7 @@ impl Feeds {
     }
 
     /// The memory of topics and tracked keys, and of the messages and invalidations that wait.
-    pub fn subscription_bytes(&self) -> (usize, usize) {
+    pub(crate) fn subscription_bytes(&self) -> (usize, usize) {
         let ((topics, messages), (keys, invalidations)) = (self.broker.bytes(), self.tracker.bytes());
         (topics + keys, messages + invalidations)
     }
@@ -196,7 +196,7 @@ impl Feeds {
     }
 
     /// A snapshot has replaced the state.
-    pub fn jump(&self, index: u64) {
+    pub(crate) fn jump(&self, index: u64) {
         self.change_history(|history| history.jump(index));
         self.broker.skip_to(index);
         let why = "this node caught up from a snapshot and may have skipped messages";
@@ -205,7 +205,7 @@ impl Feeds {
 
     /// Notifies the readers of the events recorded since the last call, and continues to dispatch messages. Call it
     /// once per iteration.
-    pub fn tell(&self) {
+    pub(crate) fn tell(&self) {
         self.broker.end_iteration();
         if self.tracker.is_active() {
             self.tracker.end_iteration();
@@ -217,7 +217,7 @@ impl Feeds {
     ///
     /// # Errors
     /// COMPACTED.
-    pub fn start(&self, db: DbIndex, prefix: Bytes, from: Option<u64>) -> Result<Feed, Error> {
+    pub(crate) fn start(&self, db: DbIndex, prefix: Bytes, from: Option<u64>) -> Result<Feed, Error> {
         let mut shared = lock(&self.shared);
         let wakeup = Arc::new(Notify::new());
         let reader = Reader {
@@ -245,12 +245,12 @@ impl Feeds {
         })
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         lock(&self.shared).readers.len()
     }
 
     /// Ends all subscriptions and tracking, and all feeds with the advice to resume them on another node.
-    pub fn redirect(&self, code: Code, why: &str) {
+    pub(crate) fn redirect(&self, code: Code, why: &str) {
         let text = format!("{why}: the feed ends; resume it on another node");
         self.end(&Error::new(code, text));
         self.broker.disconnect_all(code, why);
@@ -258,7 +258,7 @@ impl Feeds {
     }
 
     /// Ends all feeds with this error.
-    pub fn end(&self, error: &Error) {
+    pub(crate) fn end(&self, error: &Error) {
         for reader in lock(&self.shared).readers.values_mut() {
             reader.end.get_or_insert_with(|| error.clone());
             reader.wakeup.notify_one();

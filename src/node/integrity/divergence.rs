@@ -10,7 +10,7 @@ const HASH_INTERVAL_MS: u64 = 1000;
 
 /// Detects that this node's state differs from the other members'.
 #[derive(Debug, Default)]
-pub struct Divergence {
+pub(crate) struct Divergence {
     hashes: Hashes,
     diverged_at: Option<Index>,
     next_hash_at: Ticks,
@@ -18,7 +18,7 @@ pub struct Divergence {
 
 impl Divergence {
     /// The index at which the state was found to differ, if it still does.
-    pub fn found_at(&self) -> Option<Index> {
+    pub(crate) fn found_at(&self) -> Option<Index> {
         self.diverged_at
     }
 
@@ -26,15 +26,15 @@ impl Divergence {
         self.hashes.at(index)
     }
 
-    pub fn on_applied(&mut self, index: Index, hash: u64) {
+    pub(crate) fn on_applied(&mut self, index: Index, hash: u64) {
         self.hashes.applied(index, hash);
     }
 
-    pub fn on_replaced(&mut self, index: Index, hash: u64) {
+    pub(crate) fn on_replaced(&mut self, index: Index, hash: u64) {
         self.hashes.jumped_to(index, hash);
     }
 
-    pub fn on_hash(&mut self, cx: &Context, feeds: &Feeds, from: NodeId, index: Index, hash: u64) {
+    pub(crate) fn on_hash(&mut self, cx: &Context, feeds: &Feeds, from: NodeId, index: Index, hash: u64) {
         if self.hashes.is_next(from, cx.raft.leader(), index) {
             self.begin_comparison(cx, feeds, index);
         }
@@ -48,7 +48,7 @@ impl Divergence {
     }
 
     /// Sends this node's hash when it is due, and evaluates the comparison when it is complete.
-    pub fn advance(&mut self, cx: &Context, feeds: &Feeds, host: &mut impl Host) {
+    pub(crate) fn advance(&mut self, cx: &Context, feeds: &Feeds, host: &mut impl Host) {
         if let Some((index, hash)) = self.hashes.take_own_hash(cx.raft.id()) {
             host.tell_state_hash(index, hash);
         }
@@ -79,7 +79,7 @@ impl Divergence {
     }
 
     /// On the leader, starts a comparison even if nothing has changed, because a node may have just restarted.
-    pub fn start_if_due(&mut self, cx: &mut Context, feeds: &Feeds) {
+    pub(crate) fn start_if_due(&mut self, cx: &mut Context, feeds: &Feeds) {
         if self.next_hash_at > cx.now.ticks {
             return;
         }

@@ -13,7 +13,7 @@ const REMEMBERED_MAX: usize = 4096;
 
 /// The hashes at the last indexes, and the comparison at one of them.
 #[derive(Debug, Default)]
-pub struct Hashes {
+pub(crate) struct Hashes {
     /// At consecutive indexes, the last one at the back.
     recent: VecDeque<u64>,
     last: Index,
@@ -22,7 +22,7 @@ pub struct Hashes {
 
 /// The result of a comparison for this node's own state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// It matches a majority, or a leader other than this node.
     Consistent,
     /// Another hash wins.
@@ -41,7 +41,7 @@ struct Comparison {
 }
 
 impl Hashes {
-    pub fn applied(&mut self, index: Index, hash: u64) {
+    pub(crate) fn applied(&mut self, index: Index, hash: u64) {
         if index != self.last.next() {
             self.recent.clear();
         }
@@ -53,14 +53,14 @@ impl Hashes {
     }
 
     /// A snapshot has replaced the state.
-    pub fn jumped_to(&mut self, index: Index, hash: u64) {
+    pub(crate) fn jumped_to(&mut self, index: Index, hash: u64) {
         self.recent.clear();
         self.recent.push_back(hash);
         self.last = index;
     }
 
     /// The hash at this index, unless it is not applied yet or no longer remembered.
-    pub fn at(&self, index: Index) -> Option<u64> {
+    pub(crate) fn at(&self, index: Index) -> Option<u64> {
         let back = self.last.0.checked_sub(index.0)?;
         let position = (self.recent.len() as u64).checked_sub(back + 1)?;
         self.recent.get(position as usize).copied()
@@ -68,7 +68,7 @@ impl Hashes {
 
     /// Whether a hash from the leader starts a new comparison, at a later index or again at the same one. A lagging
     /// node first finishes the current comparison, or it would never take part in any.
-    pub fn is_next(&self, from: NodeId, leader: Option<NodeId>, index: Index) -> bool {
+    pub(crate) fn is_next(&self, from: NodeId, leader: Option<NodeId>, index: Index) -> bool {
         let Comparison {
             index: at, reported, ..
         } = &self.comparison;
@@ -76,7 +76,7 @@ impl Hashes {
         leader == Some(from) && (index > *at || asks_again) && *at <= self.last
     }
 
-    pub fn compare_at(&mut self, index: Index) {
+    pub(crate) fn compare_at(&mut self, index: Index) {
         self.comparison = Comparison {
             index,
             ..Comparison::default()
@@ -84,7 +84,7 @@ impl Hashes {
     }
 
     /// Records a node's hash, if it belongs to the current comparison.
-    pub fn reported(&mut self, from: NodeId, index: Index, hash: u64) {
+    pub(crate) fn reported(&mut self, from: NodeId, index: Index, hash: u64) {
         if index == self.comparison.index {
             self.comparison.reported.insert(from, hash);
             self.comparison.is_evaluated = false;
@@ -92,7 +92,7 @@ impl Hashes {
     }
 
     /// Returns the hash to send to the peers: once per comparison, when its index is applied.
-    pub fn take_own_hash(&mut self, own: NodeId) -> Option<(Index, u64)> {
+    pub(crate) fn take_own_hash(&mut self, own: NodeId) -> Option<(Index, u64)> {
         let index = self.comparison.index;
         if index > self.last || self.comparison.reported.contains_key(&own) {
             return None;
@@ -103,13 +103,13 @@ impl Hashes {
     }
 
     /// Whether all voters have reported and the verdict is outstanding.
-    pub fn is_complete(&self, voters: &BTreeSet<NodeId>) -> bool {
+    pub(crate) fn is_complete(&self, voters: &BTreeSet<NodeId>) -> bool {
         let comparison = &self.comparison;
         !comparison.is_evaluated && voters.iter().all(|id| comparison.reported.contains_key(id))
     }
 
     /// Returns the index of the comparison and its result.
-    pub fn verdict(
+    pub(crate) fn verdict(
         &mut self,
         own: NodeId,
         leader: Option<NodeId>,

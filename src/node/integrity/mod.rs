@@ -5,6 +5,6 @@ mod hashes;
 mod rebuild;
 mod verify;
 
-pub use divergence::Divergence;
-pub use rebuild::{Rebuilds, is_being_rebuilt};
-pub use verify::{HASH_FORGOTTEN, Verifications};
+pub(crate) use divergence::Divergence;
+pub(crate) use rebuild::{Rebuilds, is_being_rebuilt};
+pub(crate) use verify::{HASH_FORGOTTEN, Verifications};

@@ -15,7 +15,7 @@ const GRANT_MS: u64 = 10_000;
 
 /// This node's rebuild requests and, on the leader, its grants.
 #[derive(Debug, Default)]
-pub struct Rebuilds {
+pub(crate) struct Rebuilds {
     /// The requests that wait for the leader's grant, by call sequence.
     calls: BTreeMap<u64, GrantCall>,
     /// The requests that wait for the data directory to be marked, and whether marking has yet to start.
@@ -46,7 +46,7 @@ struct GrantCall {
 
 impl Rebuilds {
     /// Requests a grant. A resyncing node counts toward no quorum, so the leader must confirm that the rest suffice.
-    pub fn start(&mut self, cx: &mut Context, local: Local, host: &mut impl Host) {
+    pub(crate) fn start(&mut self, cx: &mut Context, local: Local, host: &mut impl Host) {
         if let Some(text) = obstacle(cx) {
             return local.reply(Reply::error(Code::Err, text));
         }
@@ -70,7 +70,7 @@ impl Rebuilds {
     }
 
     /// On the leader, decides whether the cluster can do without this member.
-    pub fn grant(&mut self, cx: &mut Context, id: NodeId) -> Reply {
+    pub(crate) fn grant(&mut self, cx: &mut Context, id: NodeId) -> Reply {
         if let Some(other) = self.spared(cx).filter(|spared| *spared != id) {
             return is_being_rebuilt(other);
         }
@@ -96,13 +96,18 @@ impl Rebuilds {
     }
 
     /// The member that was recently granted a rebuild and may still appear intact.
-    pub fn spared(&self, cx: &Context) -> Option<NodeId> {
+    pub(crate) fn spared(&self, cx: &Context) -> Option<NodeId> {
         let spared = self.spared?;
         (cx.now.ticks.since(spared.at) < GRANT_MS).then_some(spared.id)
     }
 
     /// Handles the response to a call. Returns `false` if the call was not made here.
-    pub fn on_response(&mut self, cx: &Context, sequence: u64, result: &Result<Bytes, CallError>) -> bool {
+    pub(crate) fn on_response(
+        &mut self,
+        cx: &Context,
+        sequence: u64,
+        result: &Result<Bytes, CallError>,
+    ) -> bool {
         let Some(call) = self.calls.remove(&sequence) else {
             return false;
         };
@@ -128,7 +133,13 @@ impl Rebuilds {
     }
 
     /// Records in the data directory that a resync has finished or is needed.
-    pub fn update_marks(&mut self, cx: &Context, recovered: bool, recovering: bool, host: &mut impl Host) {
+    pub(crate) fn update_marks(
+        &mut self,
+        cx: &Context,
+        recovered: bool,
+        recovering: bool,
+        host: &mut impl Host,
+    ) {
         if recovered {
             host.clear_recovering();
         }
@@ -147,17 +158,17 @@ impl Rebuilds {
     }
 
     /// Whether the data directory is being marked. The process then exits, and sends no Raft message until it restarts.
-    pub fn is_ending(&self) -> bool {
+    pub(crate) fn is_ending(&self) -> bool {
         self.is_ending
     }
 
-    pub fn on_marked(&mut self) {
+    pub(crate) fn on_marked(&mut self) {
         for local in std::mem::take(&mut self.waiting) {
             local.reply(Reply::Ok);
         }
     }
 
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         (self.is_granted, self.spared) = (false, None);
         let calls = std::mem::take(&mut self.calls).into_values();
         for local in calls.map(|call| call.local).chain(self.waiting.drain(..)) {
@@ -185,7 +196,7 @@ fn obstacle(cx: &Context) -> Option<&'static str> {
 }
 
 /// The error for a request that could take a second member out of the quorum.
-pub fn is_being_rebuilt(id: NodeId) -> Reply {
+pub(crate) fn is_being_rebuilt(id: NodeId) -> Reply {
     let text = format!("node {id} is about to be rebuilt: wait until it is done; nothing was done");
     Reply::error(Code::Err, text)
 }

@@ -11,11 +11,11 @@ use crate::raft::{Index, NodeId, Ticks};
 use crate::transport::CallError;
 
 /// A member's response if it has applied an index long ago. Other members recognize the text.
-pub const HASH_FORGOTTEN: &str = "it no longer has the hash for that index";
+pub(crate) const HASH_FORGOTTEN: &str = "it no longer has the hash for that index";
 
 /// The comparisons in flight, and peers' queries for an index that is not applied yet. Bounded by `max_pending`.
 #[derive(Debug)]
-pub struct Verifications<C> {
+pub(crate) struct Verifications<C> {
     running: Vec<Verification<C>>,
     queries: Vec<HashQuery<C>>,
 }
@@ -40,18 +40,18 @@ struct HashQuery<C> {
 }
 
 impl<C> Verifications<C> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Verifications {
             running: Vec::new(),
             queries: Vec::new(),
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.running.len() + self.queries.len()
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         let running = self.running.iter().map(|verification| verification.deadline);
         running
             .chain(self.queries.iter().map(|query| query.deadline))
@@ -59,7 +59,7 @@ impl<C> Verifications<C> {
     }
 
     /// On the leader, requests every member's hash at the applied index.
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         cx: &mut Context,
         deadline: Ticks,
@@ -93,7 +93,7 @@ impl<C> Verifications<C> {
     }
 
     /// Handles the response to a call. Returns `false` if the call was not made here.
-    pub fn on_response(&mut self, sequence: u64, result: &Result<Bytes, CallError>) -> bool {
+    pub(crate) fn on_response(&mut self, sequence: u64, result: &Result<Bytes, CallError>) -> bool {
         for verification in &mut self.running {
             let Some(member) = verification.waiting.remove(&sequence) else {
                 continue;
@@ -113,7 +113,7 @@ impl<C> Verifications<C> {
         false
     }
 
-    pub fn push_query(&mut self, cx: &Context, index: Index, origin: Origin<C>) {
+    pub(crate) fn push_query(&mut self, cx: &Context, index: Index, origin: Origin<C>) {
         let deadline = cx.request_deadline();
         self.queries.push(HashQuery {
             index,
@@ -122,14 +122,19 @@ impl<C> Verifications<C> {
         });
     }
 
-    pub fn advance(&mut self, cx: &Context, hashes: &Divergence, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn advance(&mut self, cx: &Context, hashes: &Divergence, host: &mut impl Host<CallId = C>) {
         if self.len() > 0 {
             self.serve_queries(cx, hashes, host);
             self.conclude(cx, host);
         }
     }
 
-    pub fn serve_queries(&mut self, cx: &Context, hashes: &Divergence, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn serve_queries(
+        &mut self,
+        cx: &Context,
+        hashes: &Divergence,
+        host: &mut impl Host<CallId = C>,
+    ) {
         let applied = Index(cx.store.applied());
         for query in std::mem::take(&mut self.queries) {
             let reply = if query.index <= applied {
@@ -163,7 +168,7 @@ impl<C> Verifications<C> {
         }
     }
 
-    pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn stop(&mut self, host: &mut impl Host<CallId = C>) {
         for verification in std::mem::take(&mut self.running) {
             let text = "the leader is shutting down before all states were compared";
             verification

@@ -16,7 +16,12 @@ const BUSY: &str = "another membership change or a leader change is in progress"
 
 /// Starts to add the node, unless that is done already. The error says why it has to wait. `is_busy` gives precedence
 /// to what an operator has requested.
-pub fn admit(cx: &mut Context, joining: &mut Joining, is_busy: bool, node: &Profile) -> Result<(), String> {
+pub(crate) fn admit(
+    cx: &mut Context,
+    joining: &mut Joining,
+    is_busy: bool,
+    node: &Profile,
+) -> Result<(), String> {
     let (id, membership) = (node.node_id, cx.raft.membership());
     if node
         .cluster_id

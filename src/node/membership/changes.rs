@@ -20,7 +20,7 @@ const PROMOTION_MS: u64 = 60_000;
 
 /// At most one change in flight, and any `VOTER` requests that wait for a promotion. Bounded by `max_pending`.
 #[derive(Debug)]
-pub struct Changes<C> {
+pub(crate) struct Changes<C> {
     pending: Vec<Pending<C>>,
 }
 
@@ -57,25 +57,25 @@ enum Step {
 }
 
 impl<C> Changes<C> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Changes { pending: Vec::new() }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.pending.len()
     }
 
     /// Whether a change is waiting to start.
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.pending.iter().any(|pending| pending.stage == Stage::Waiting)
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         self.pending.iter().map(|pending| pending.deadline).min()
     }
 
     /// Queues a change, or rejects it and returns `false` if another is in flight.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         change: MembershipChange,
         deadline: Ticks,
@@ -97,7 +97,7 @@ impl<C> Changes<C> {
         true
     }
 
-    pub fn advance(
+    pub(crate) fn advance(
         &mut self,
         cx: &mut Context,
         roster: &Roster,
@@ -122,7 +122,7 @@ impl<C> Changes<C> {
         }
     }
 
-    pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn stop(&mut self, host: &mut impl Host<CallId = C>) {
         for pending in std::mem::take(&mut self.pending) {
             let reply = match pending.stage {
                 Stage::Waiting | Stage::Confirming(_) => {
@@ -186,7 +186,7 @@ fn is_settled_voter(committed: &Membership, id: NodeId) -> bool {
 }
 
 /// When a request for the leader times out.
-pub fn deadline_for(cx: &Context, request: &PeerRequest) -> Ticks {
+pub(crate) fn deadline_for(cx: &Context, request: &PeerRequest) -> Ticks {
     let timeout_ms = cx.options.request_timeout_ms;
     match request {
         // Without a leader there is nothing to catch up with.

@@ -486,7 +486,7 @@ impl Joining {
 }
 
 /// Whether the latest membership is committed and has this incarnation.
-pub fn is_admitted(raft: &Raft, id: NodeId, incarnation: u64) -> bool {
+pub(crate) fn is_admitted(raft: &Raft, id: NodeId, incarnation: u64) -> bool {
     let index = raft.membership_index();
     index > Index(0)
         && index <= raft.commit_index()

@@ -9,7 +9,7 @@ const BINDING_MS: u64 = 100;
 
 /// The progress of those proposals.
 #[derive(Debug, Default)]
-pub struct LeaderTasks {
+pub(crate) struct LeaderTasks {
     /// The term in which this node made sure that the log records the cluster id and the membership.
     founded_in: Option<Term>,
     /// The term in which this node proposed a cluster id.
@@ -20,7 +20,7 @@ pub struct LeaderTasks {
 
 impl LeaderTasks {
     /// Call it on a leader that has committed an entry in its term. A requested change takes precedence over binding.
-    pub fn advance(&mut self, cx: &mut Context, is_change_waiting: bool, host: &mut impl Host) {
+    pub(crate) fn advance(&mut self, cx: &mut Context, is_change_waiting: bool, host: &mut impl Host) {
         self.found_cluster(cx, host);
         if self.founded_in == Some(cx.raft.term()) && !is_change_waiting {
             self.bind_members(cx);

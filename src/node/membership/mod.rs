@@ -6,8 +6,9 @@ mod joining;
 mod leader_tasks;
 mod roster;
 
-pub use admission::admit;
-pub use changes::{Changes, deadline_for};
-pub use joining::{JoinAction, Joining, is_admitted};
-pub use leader_tasks::LeaderTasks;
-pub use roster::{Roster, removal_notice};
+pub(crate) use admission::admit;
+pub(crate) use changes::{Changes, deadline_for};
+pub(crate) use joining::is_admitted;
+pub use joining::{JoinAction, Joining};
+pub(crate) use leader_tasks::LeaderTasks;
+pub(crate) use roster::{Roster, removal_notice};

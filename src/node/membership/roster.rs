@@ -30,7 +30,7 @@ const REMOVED: &str = "this node was removed from its cluster and no longer serv
 const REMOVED_WITH_AUTO_JOIN: &str = "this node was removed from its cluster and no longer serves requests: stop \
      it; to rejoin under the same node.id, start it with an empty data directory";
 
-pub fn removal_notice(cx: &Context) -> &'static str {
+pub(crate) fn removal_notice(cx: &Context) -> &'static str {
     if cx.options.auto_join {
         REMOVED_WITH_AUTO_JOIN
     } else {
@@ -40,7 +40,7 @@ pub fn removal_notice(cx: &Context) -> &'static str {
 
 /// What is known of the other members. Bounded by the membership.
 #[derive(Debug, Default)]
-pub struct Roster {
+pub(crate) struct Roster {
     /// Last passed to the host: membership version, last log term, whether this node has retired, restore origin.
     published: Option<(u64, Term, bool, Option<Restored>)>,
     addresses: BTreeMap<NodeId, Addresses>,
@@ -69,7 +69,7 @@ pub struct Roster {
 
 impl Roster {
     /// Starts with the recovered membership, because connection events may precede the first iteration.
-    pub fn new(own: NodeId, membership: &Membership, now: Ticks) -> Roster {
+    pub(crate) fn new(own: NodeId, membership: &Membership, now: Ticks) -> Roster {
         let mut roster = Roster {
             started: now,
             ..Roster::default()
@@ -79,50 +79,50 @@ impl Roster {
         roster
     }
 
-    pub fn saw_leader(&mut self, now: Ticks) {
+    pub(crate) fn saw_leader(&mut self, now: Ticks) {
         self.leader_seen = now;
     }
 
-    pub fn leaderless_ms(&self, now: Ticks) -> u64 {
+    pub(crate) fn leaderless_ms(&self, now: Ticks) -> u64 {
         now.since(self.leader_seen)
     }
 
-    pub fn rejected(&mut self, peer: NodeId, refusal: Refusal) {
+    pub(crate) fn rejected(&mut self, peer: NodeId, refusal: Refusal) {
         if self.addresses.contains_key(&peer) {
             self.refusals.insert(peer, refusal);
         }
     }
 
-    pub fn connected(&mut self, peer: NodeId) {
+    pub(crate) fn connected(&mut self, peer: NodeId) {
         self.unconnected.remove(&peer);
         self.refusals.remove(&peer);
         self.connected.insert(peer);
     }
 
-    pub fn unreachable(&mut self, peer: NodeId, now: Ticks) {
+    pub(crate) fn unreachable(&mut self, peer: NodeId, now: Ticks) {
         self.connected.remove(&peer);
         if self.addresses.contains_key(&peer) {
             self.unconnected.entry(peer).or_insert(now);
         }
     }
 
-    pub fn is_connected(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         self.connected.contains(&peer)
     }
 
     /// Records whether the leader hears all voters.
-    pub fn on_leader_report(&mut self, hears_all_voters: bool, now: Ticks) {
+    pub(crate) fn on_leader_report(&mut self, hears_all_voters: bool, now: Ticks) {
         self.all_heard_since = hears_all_voters.then(|| self.all_heard_since.unwrap_or(now));
     }
 
     /// Whether this node has had time to connect to a member that is known to be running, and has not.
-    pub fn is_cut_off_from(&self, peer: NodeId, now: Ticks) -> bool {
+    pub(crate) fn is_cut_off_from(&self, peer: NodeId, now: Ticks) -> bool {
         let times = self.unconnected.get(&peer).zip(self.all_heard_since);
         times.is_some_and(|(lost, heard)| now.since(heard.max(*lost)) >= RECONNECT_MS)
     }
 
     /// Whether this member was rejected because it has lost its data directory.
-    pub fn is_wiped(&self, id: NodeId) -> bool {
+    pub(crate) fn is_wiped(&self, id: NodeId) -> bool {
         self.refusals.get(&id) == Some(&Refusal::Wiped)
     }
 
@@ -144,24 +144,24 @@ impl Roster {
         }
     }
 
-    pub fn cluster_exists(&mut self) {
+    pub(crate) fn cluster_exists(&mut self) {
         self.cluster_exists = true;
     }
 
     /// Whether this node is barred from founding a cluster: a member has data, or rejects it as a non-member.
-    pub fn is_rejected(&self) -> bool {
+    pub(crate) fn is_rejected(&self) -> bool {
         self.cluster_exists || self.refusals.values().any(Refusal::is_of_stranger)
     }
 
     /// Whether this empty node must still rule out that a member has data: a listed one, or one that was added later.
-    pub fn awaits_founders(&self, cx: &Context) -> bool {
+    pub(crate) fn awaits_founders(&self, cx: &Context) -> bool {
         cx.options.founds_unanimously
             && cx.raft.log().last().index == Index(0)
             && (!self.unconnected.is_empty() || cx.now.ticks.since(self.started) < LISTEN_MS)
     }
 
     /// Keeps the transport at the latest membership, which takes effect when it is appended (Diss. 4.1).
-    pub fn sync(
+    pub(crate) fn sync(
         &mut self,
         cx: &Context,
         is_awaited: impl Fn(NodeId) -> bool,
@@ -201,7 +201,7 @@ impl Roster {
     }
 
     /// Logs this node's removal once, and ends its feeds.
-    pub fn notice_removal(&mut self, cx: &Context, feeds: &Feeds) {
+    pub(crate) fn notice_removal(&mut self, cx: &Context, feeds: &Feeds) {
         let removed = cx.raft.is_removed();
         if removed && !self.logged_removal {
             tracing::warn!("{}", removal_notice(cx));
@@ -210,7 +210,7 @@ impl Roster {
         self.logged_removal = removed;
     }
 
-    pub fn problems(&self, cx: &Context, raft: &Status<'_>, problems: &mut Vec<String>) {
+    pub(crate) fn problems(&self, cx: &Context, raft: &Status<'_>, problems: &mut Vec<String>) {
         let is_empty = raft.last_log.index == Index(0) && !raft.is_recovering && !cx.waits_to_be_added();
         if self.cluster_exists && is_empty && self.leaderless_ms(cx.now.ticks) >= SILENT_MS {
             problems.push(

@@ -29,5 +29,5 @@ pub(crate) use policy::{
     Limit, MemoryState, blind_eviction_bytes, cached_reply_share, eviction_margin, eviction_target,
     max_memory_for, waiting_bound,
 };
-pub use recency::Recency;
-pub use usage::{Sample, Usage};
+pub(crate) use recency::Recency;
+pub(crate) use usage::{Sample, Usage};

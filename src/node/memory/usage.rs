@@ -27,7 +27,7 @@ const PERIOD_MS: u64 = 1000;
 
 /// The resident size, and the accounts that only the replica knows.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub resident_bytes: u64,
     pub state_bytes: u64,
     /// By how much `Store::footprint` exceeds that. Capacities and targets include it, so all nodes use the same unit.
@@ -72,7 +72,7 @@ impl RecentMin {
 
 /// The replica's view of the node's memory. Without a limit, nothing is short.
 #[derive(Debug)]
-pub struct Usage {
+pub(crate) struct Usage {
     ledger: Arc<Ledger>,
     /// For the accounts of [`Sample`].
     sampled: [Reservation; 6],
@@ -131,7 +131,7 @@ impl Usage {
     }
 
     /// Updates the accounts. This is all that a node without a limit does.
-    pub fn count(&mut self, sample: &Sample) {
+    pub(crate) fn count(&mut self, sample: &Sample) {
         let held = [
             sample.state_bytes + sample.recency_bytes,
             sample.log_bytes,
@@ -225,7 +225,7 @@ impl Usage {
 
     /// Makes the next sample count as if it had lasted.
     #[cfg(test)]
-    pub fn forget_samples(&mut self) {
+    pub(crate) fn forget_samples(&mut self) {
         for least in [
             &mut self.least_state,
             &mut self.least_overhead,
@@ -249,41 +249,41 @@ impl Usage {
     }
 
     #[inline]
-    pub fn is_tight(&self) -> bool {
+    pub(crate) fn is_tight(&self) -> bool {
         self.state >= MemoryState::Tight
     }
 
-    pub fn is_retaining(&self) -> bool {
+    pub(crate) fn is_retaining(&self) -> bool {
         self.sample.is_retaining
     }
 
     /// What counts against the limit; `None` without one.
-    pub fn used_bytes(&self) -> Option<u64> {
+    pub(crate) fn used_bytes(&self) -> Option<u64> {
         self.limit.map(|_| self.used_bytes)
     }
 
-    pub fn overhead_bytes(&self) -> u64 {
+    pub(crate) fn overhead_bytes(&self) -> u64 {
         self.overhead_bytes
     }
 
-    pub fn gap_bytes(&self) -> u64 {
+    pub(crate) fn gap_bytes(&self) -> u64 {
         self.gap_bytes
     }
 
     #[inline]
-    pub fn free_bytes(&self) -> Option<u64> {
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
         self.limit.map(|_| self.ledger.free_bytes())
     }
 
     /// What would be free without any work in flight.
     #[inline]
-    pub fn spare_bytes(&self) -> Option<u64> {
+    pub(crate) fn spare_bytes(&self) -> Option<u64> {
         self.free_bytes().map(|free| free.max(self.ledger.spare_bytes()))
     }
 
     /// What the next request can get. It can reuse the memory that earlier ones have freed, and holds `own_bytes`.
     #[inline]
-    pub fn available_bytes(&self, own_bytes: u64) -> Option<u64> {
+    pub(crate) fn available_bytes(&self, own_bytes: u64) -> Option<u64> {
         self.available_beside(self.unsettled_bytes, own_bytes)
     }
 
@@ -308,7 +308,7 @@ impl Usage {
 
     /// A script may try the unsettled memory, because the node stops one that takes too much.
     #[inline]
-    pub fn execution_bytes(&self) -> Option<u64> {
+    pub(crate) fn execution_bytes(&self) -> Option<u64> {
         Some(self.limit?.execution_bytes(self.available_beside(0, 0)?))
     }
 
@@ -319,12 +319,12 @@ impl Usage {
     }
 
     /// What a script may take beyond the free memory, because the smallest budget needs it on a full node.
-    pub fn execution_min_bytes(&self) -> u64 {
+    pub(crate) fn execution_min_bytes(&self) -> u64 {
         self.limit.map_or(0, |limit| limit.execution_bytes(0))
     }
 
     /// What a leader may log while it writes a snapshot, so that the snapshot does not make it critical.
-    pub fn snapshot_headroom(&self) -> Option<u64> {
+    pub(crate) fn snapshot_headroom(&self) -> Option<u64> {
         let limit = self.limit?;
         let left = limit
             .start_of(MemoryState::Critical)
@@ -333,13 +333,13 @@ impl Usage {
     }
 
     /// The most for the applied log, and for the feed history.
-    pub fn buffer_bytes(&self) -> (usize, usize) {
+    pub(crate) fn buffer_bytes(&self) -> (usize, usize) {
         split_buffers(self.buffer_bytes.min(self.buffer_max_bytes))
     }
 
     /// The most for compiled scripts.
     #[inline]
-    pub fn code_max_bytes(&self) -> usize {
+    pub(crate) fn code_max_bytes(&self) -> usize {
         self.code_max_bytes as usize
     }
 
@@ -371,19 +371,19 @@ impl Usage {
 
     /// The size at which eviction keeps the replicated state.
     #[inline]
-    pub fn cache_target_bytes(&self) -> Option<u64> {
+    pub(crate) fn cache_target_bytes(&self) -> Option<u64> {
         self.state_bytes_at(MemoryState::Tight)
     }
 
     /// The size of the replicated state at which the node is full.
     #[inline]
-    pub fn capacity_bytes(&self) -> Option<u64> {
+    pub(crate) fn capacity_bytes(&self) -> Option<u64> {
         self.state_bytes_at(MemoryState::Full)
     }
 
     /// Whether the replicated state may have this size.
     #[inline]
-    pub fn fits(&self, state_bytes: u64) -> bool {
+    pub(crate) fn fits(&self, state_bytes: u64) -> bool {
         !self.stays_critical
             && self
                 .capacity_bytes()
@@ -392,17 +392,17 @@ impl Usage {
 
     /// Whether a state of this size may cache another reply. Cached replies take at most half of it, and stop growing
     /// on a full node unless they are few.
-    pub fn may_cache_reply(&self, state_bytes: u64, reply_bytes: u64) -> bool {
+    pub(crate) fn may_cache_reply(&self, state_bytes: u64, reply_bytes: u64) -> bool {
         self.fits(state_bytes.max(2 * reply_bytes)) || !self.is_significant(reply_bytes)
     }
 
     /// Whether a table or a gap of this size is worth acting on.
-    pub fn is_significant(&self, bytes: u64) -> bool {
+    pub(crate) fn is_significant(&self, bytes: u64) -> bool {
         self.limit.is_some_and(|limit| bytes > limit.floor_bytes())
     }
 
     /// Whether the allocator should return its free memory all the time, and whether it should now and then.
-    pub fn needs_purge(&self) -> (bool, bool) {
+    pub(crate) fn needs_purge(&self) -> (bool, bool) {
         let free = self.ledger.free_bytes();
         (
             self.is_tight() || self.unexplained_bytes > free,
@@ -411,7 +411,7 @@ impl Usage {
     }
 
     /// A full cache is tight for good, which is no problem. `evictable_bytes` is its size.
-    pub fn problem(&self, evictable_bytes: u64) -> Option<String> {
+    pub(crate) fn problem(&self, evictable_bytes: u64) -> Option<String> {
         let (limit, kept) = (
             self.limit?,
             (self.sample.state_bytes + self.sample.saved_bytes).saturating_sub(evictable_bytes),
@@ -426,7 +426,7 @@ impl Usage {
     }
 
     /// Logs the [problem](Self::problem) when it begins.
-    pub fn warn(&mut self, evictable_bytes: impl FnOnce() -> u64) {
+    pub(crate) fn warn(&mut self, evictable_bytes: impl FnOnce() -> u64) {
         self.has_warned &= self.is_tight();
         if self.is_tight() && !self.has_warned && self.problem(evictable_bytes()).is_some() {
             self.has_warned = true;

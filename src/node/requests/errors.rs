@@ -6,32 +6,32 @@ use crate::kv::{Code, Error, Reply};
 use crate::node::context::Context;
 
 /// A non-leader's reply to a forwarded request. Do not reword: the sender, which may run another release, compares it to retry.
-pub const NOT_LEADER: &str = "the leader is changing; nothing was written";
+pub(crate) const NOT_LEADER: &str = "the leader is changing; nothing was written";
 
-pub fn not_leader() -> Reply {
+pub(crate) fn not_leader() -> Reply {
     Reply::error(Code::TryAgain, NOT_LEADER)
 }
 
-pub fn unknown() -> Reply {
+pub(crate) fn unknown() -> Reply {
     let text = "the write was proposed, but its outcome did not arrive in time; read to check, or retry if the \
          write is idempotent";
     Reply::error(Code::UnknownResult, text)
 }
 
 /// The error for a forwarded request other than a write that got no reply.
-pub fn unknown_outcome() -> Reply {
+pub(crate) fn unknown_outcome() -> Reply {
     let text = "the request was forwarded to the leader, but its reply did not arrive in time; check RAFT \
          MEMBERS and STATUS for the outcome";
     Reply::error(Code::UnknownResult, text)
 }
 
-pub fn covered_by_snapshot() -> Reply {
+pub(crate) fn covered_by_snapshot() -> Reply {
     let text = "the write was proposed, but a snapshot replaced the log before its outcome was known; read to \
          check, or retry if the write is idempotent";
     Reply::error(Code::UnknownResult, text)
 }
 
-pub fn never_sent(cx: &Context) -> Reply {
+pub(crate) fn never_sent(cx: &Context) -> Reply {
     let text = match cx.raft.leader() {
         Some(_) if cx.is_below_floor() => {
             "this node serves no client at the cluster's feature level; see STATUS; nothing was written"
@@ -43,30 +43,30 @@ pub fn never_sent(cx: &Context) -> Reply {
     Reply::error(Code::ClusterDown, text)
 }
 
-pub fn unconfirmed() -> Reply {
+pub(crate) fn unconfirmed() -> Reply {
     let text = "no quorum confirmed the leader in time; nothing was written";
     Reply::error(Code::ClusterDown, text)
 }
 
-pub fn not_master() -> Reply {
+pub(crate) fn not_master() -> Reply {
     Reply::error(Code::ReadOnly, Error::NOT_MASTER)
 }
 
-pub fn too_many_parked() -> Reply {
+pub(crate) fn too_many_parked() -> Reply {
     let text = "too many bytes of writes are waiting for a leader; nothing was written, try again later";
     Reply::error(Code::Busy, text)
 }
 
-pub fn read_stopped() -> Reply {
+pub(crate) fn read_stopped() -> Reply {
     Reply::error(Code::ReadOnly, format!("{}; nothing was read", Error::STOPPING))
 }
 
-pub fn removed() -> Reply {
+pub(crate) fn removed() -> Reply {
     let text = format!("{}; use another node; nothing was done", Error::REMOVED);
     Reply::error(Code::ClusterDown, text)
 }
 
-pub fn undecodable(reason: &impl Display) -> Reply {
+pub(crate) fn undecodable(reason: &impl Display) -> Reply {
     let text =
         format!("the leader cannot decode the request that this node forwarded ({reason}); nothing was done");
     Reply::error(Code::Err, text)
@@ -74,7 +74,7 @@ pub fn undecodable(reason: &impl Display) -> Reply {
 
 /// The error if this node serves no requests at all.
 #[inline]
-pub fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
+pub(crate) fn unavailable(cx: &Context, is_diverged: bool) -> Option<Reply> {
     if cx.raft.is_removed() {
         let text = format!(
             "{} and no longer serves requests; use another node; nothing was done",

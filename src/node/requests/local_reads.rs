@@ -40,7 +40,7 @@ const FALLBACKS: [(Fallback, &str); 6] = [
 ];
 
 #[derive(Debug, Default)]
-pub struct LocalReads {
+pub(crate) struct LocalReads {
     /// The number of local reads, and of the others by reason.
     pub served: u64,
     fallbacks: [u64; FALLBACKS.len()],
@@ -74,7 +74,7 @@ impl LocalReads {
     }
 
     /// The number of reads with each outcome: `local`, or the reason for a fallback.
-    pub fn counts(&self) -> Vec<(String, u64)> {
+    pub(crate) fn counts(&self) -> Vec<(String, u64)> {
         let count = |(reason, name)| (name, self.fallbacks.get(reason as usize).copied().unwrap_or(0));
         let all = [("local", self.served)].into_iter().chain(FALLBACKS.map(count));
         all.map(|(name, count)| (name.into(), count)).collect()
@@ -159,7 +159,7 @@ impl LocalReads {
 
     /// Call it after each applied entry.
     #[inline]
-    pub fn check_predictions(&mut self, cx: &Context) {
+    pub(crate) fn check_predictions(&mut self, cx: &Context) {
         if !self.predictions.is_empty() {
             self.compare_replies(cx);
         }

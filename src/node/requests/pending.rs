@@ -12,7 +12,7 @@ use crate::raft::{EntryId, Index, NodeId, Term, Ticks};
 
 /// A request that waits for a leader.
 #[derive(Debug)]
-pub struct Parked<C> {
+pub(crate) struct Parked<C> {
     /// Its position among this node's requests.
     pub sequence: u64,
     pub deadline: Ticks,
@@ -34,7 +34,7 @@ impl<C> Parked<C> {
 
 /// A request that was forwarded to the leader.
 #[derive(Debug)]
-pub struct Forwarded {
+pub(crate) struct Forwarded {
     /// The leader and its term.
     pub to: NodeId,
     pub term: Term,
@@ -46,7 +46,7 @@ pub struct Forwarded {
 
 /// The caller bounds them by `max_pending`.
 #[derive(Debug)]
-pub struct PendingWrites<C> {
+pub(crate) struct PendingWrites<C> {
     /// Sorted by index and term, because a later leader may propose another entry at the same index. Changes occur at
     /// the ends, except for timeouts and for proposals after this node is re-elected.
     proposed: VecDeque<(EntryKey, Origin<C>)>,
@@ -81,7 +81,7 @@ struct Span {
 
 /// A write that has timed out.
 #[derive(Debug)]
-pub enum Overdue<C> {
+pub(crate) enum Overdue<C> {
     /// Its entry may still be committed.
     Proposed(Origin<C>),
     /// The leader may have proposed it.
@@ -103,11 +103,11 @@ impl<C> Default for PendingWrites<C> {
 }
 
 impl<C> PendingWrites<C> {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.proposed.len() + self.forwarded.len() + self.parked.len()
     }
 
-    pub fn has_parked(&self) -> bool {
+    pub(crate) fn has_parked(&self) -> bool {
         !self.parked.is_empty()
     }
 
@@ -117,7 +117,7 @@ impl<C> PendingWrites<C> {
     }
 
     /// The write was appended to the log as this entry.
-    pub fn proposed(&mut self, id: EntryId, deadline: Ticks, origin: Origin<C>) {
+    pub(crate) fn proposed(&mut self, id: EntryId, deadline: Ticks, origin: Origin<C>) {
         let EntryId { term, index } = id;
         let key = (index, term);
         let position = match self.proposed.back() {
@@ -157,13 +157,13 @@ impl<C> PendingWrites<C> {
         Some(from + position)
     }
 
-    pub fn forwarded(&mut self, sequence: u64, forwarded: Forwarded) {
+    pub(crate) fn forwarded(&mut self, sequence: u64, forwarded: Forwarded) {
         self.note_deadline(forwarded.deadline, Waiting::Forwarded(sequence, forwarded.term));
         self.forwarded.insert(sequence, forwarded);
     }
 
     /// Makes requests forwarded to nodes other than `leader` time out by `deadline`.
-    pub fn shorten_deadlines(&mut self, leader: NodeId, deadline: Ticks) {
+    pub(crate) fn shorten_deadlines(&mut self, leader: NodeId, deadline: Ticks) {
         let position = self.position_of(deadline);
         let later = self.deadlines.split_off(position);
         let others = self
@@ -175,11 +175,11 @@ impl<C> PendingWrites<C> {
         self.deadlines.extend(later);
     }
 
-    pub fn is_forwarded_to(&self, id: NodeId) -> bool {
+    pub(crate) fn is_forwarded_to(&self, id: NodeId) -> bool {
         self.forwarded.values().any(|forwarded| forwarded.to == id)
     }
 
-    pub fn park(&mut self, parked: Parked<C>) {
+    pub(crate) fn park(&mut self, parked: Parked<C>) {
         self.parked_until.insert((parked.deadline, parked.sequence));
         self.parked.insert(parked.sequence, parked);
     }
@@ -218,7 +218,7 @@ impl<C> PendingWrites<C> {
     }
 
     /// The earliest deadline, if it belongs to a proposed write.
-    pub fn first_proposed_deadline(&mut self) -> Option<Ticks> {
+    pub(crate) fn first_proposed_deadline(&mut self) -> Option<Ticks> {
         self.drop_completed();
         match self.deadlines.front() {
             Some((deadline, Waiting::Proposed(_))) => Some(*deadline),
@@ -227,7 +227,7 @@ impl<C> PendingWrites<C> {
     }
 
     /// Removes the caller of this entry, and those of other entries up to its index, which can never be committed.
-    pub fn applied(&mut self, id: EntryId) -> (Option<Origin<C>>, Vec<Origin<C>>) {
+    pub(crate) fn applied(&mut self, id: EntryId) -> (Option<Origin<C>>, Vec<Origin<C>>) {
         let (mut own, mut replaced) = (None, Vec::new());
         while self
             .proposed
@@ -245,27 +245,27 @@ impl<C> PendingWrites<C> {
     }
 
     /// Removes the callers of the entries that a snapshot covers. Their outcome will never be known.
-    pub fn covered(&mut self, index: Index) -> Vec<Origin<C>> {
+    pub(crate) fn covered(&mut self, index: Index) -> Vec<Origin<C>> {
         let count = self.proposed.partition_point(|(key, _)| key.0 <= index);
         self.proposed.drain(..count).map(|(_, origin)| origin).collect()
     }
 
-    pub fn take_forwarded(&mut self, sequence: u64) -> Option<Forwarded> {
+    pub(crate) fn take_forwarded(&mut self, sequence: u64) -> Option<Forwarded> {
         self.forwarded.remove(&sequence)
     }
 
     /// The requests that are parked, in order.
-    pub fn take_parked(&mut self) -> impl Iterator<Item = Parked<C>> + use<C> {
+    pub(crate) fn take_parked(&mut self) -> impl Iterator<Item = Parked<C>> + use<C> {
         self.parked_until.clear();
         std::mem::take(&mut self.parked).into_values()
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         let waiting = self.deadlines.front().map(|(deadline, _)| *deadline);
         waiting.into_iter().chain(self.first_parked_deadline()).min()
     }
 
-    pub fn take_overdue(&mut self, now: Ticks) -> Option<Overdue<C>> {
+    pub(crate) fn take_overdue(&mut self, now: Ticks) -> Option<Overdue<C>> {
         if let Some((deadline, sequence)) = self.parked_until.first().copied()
             && deadline <= now
         {
@@ -289,7 +289,7 @@ impl<C> PendingWrites<C> {
         }
     }
 
-    pub fn take_all(&mut self) -> Vec<Overdue<C>> {
+    pub(crate) fn take_all(&mut self) -> Vec<Overdue<C>> {
         let proposed = std::mem::take(&mut self.proposed)
             .into_iter()
             .map(|(_, origin)| Overdue::Proposed(origin));

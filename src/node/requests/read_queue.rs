@@ -25,7 +25,7 @@ use crate::node::context::Local;
 use crate::raft::{Index, ReadReady, Ticks};
 
 #[derive(Debug)]
-pub struct Read {
+pub(crate) struct Read {
     pub kind: ReadKind,
     pub local: Local,
     /// The number of writes that this node accepted before the read.
@@ -44,7 +44,7 @@ pub struct Read {
 
 impl Read {
     /// The key whose value is requested.
-    pub fn key(&self) -> Option<&Bytes> {
+    pub(crate) fn key(&self) -> Option<&Bytes> {
         match &self.kind {
             ReadKind::Read(kv::Read::Get(get), DbIndex::ZERO, _) => Some(&get.key),
             _ => None,
@@ -53,7 +53,7 @@ impl Read {
 }
 
 #[derive(Debug)]
-pub enum ReadKind {
+pub(crate) enum ReadKind {
     Read(kv::Read, DbIndex, User),
     /// A copy of the state as it is, with keys that may be overdue.
     View(DbIndex),
@@ -69,7 +69,7 @@ pub enum ReadKind {
 
 /// How far this node's own writes are complete.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct WriteProgress {
+pub(crate) struct WriteProgress {
     /// All writes below this position have their reply.
     pub completed: u64,
     /// Those that succeeded are either applied here, or in the log up to this index.
@@ -78,7 +78,7 @@ pub struct WriteProgress {
 
 /// The pending reads. Those that arrive together are confirmed together. The caller bounds them by `max_pending`.
 #[derive(Debug, Default)]
-pub struct ReadQueue {
+pub(crate) struct ReadQueue {
     /// In the order of arrival. No batch is empty.
     batches: VecDeque<Batch>,
     /// The last ticket that was given out. New reads share the next one.
@@ -132,13 +132,13 @@ impl Batch {
 }
 
 impl ReadQueue {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
     /// Adds a read. Without a read index, a quorum must confirm it.
     #[inline]
-    pub fn push(&mut self, read: Read, read_index: Option<Index>, deadline: Ticks) {
+    pub(crate) fn push(&mut self, read: Read, read_index: Option<Index>, deadline: Ticks) {
         self.needs_ticket |= read_index.is_none();
         let conditions = Conditions {
             deadline,
@@ -151,7 +151,7 @@ impl ReadQueue {
     }
 
     /// Adds a read that needs no read index, and whose connection has no earlier read that waits for one.
-    pub fn push_confirmed(&mut self, read: Read, deadline: Ticks) {
+    pub(crate) fn push_confirmed(&mut self, read: Read, deadline: Ticks) {
         let conditions = Conditions {
             deadline,
             ticket: None,
@@ -183,7 +183,7 @@ impl ReadQueue {
     }
 
     /// Returns the ticket to confirm for the reads that arrived since the last call.
-    pub fn take_ticket(&mut self) -> Option<u64> {
+    pub(crate) fn take_ticket(&mut self) -> Option<u64> {
         std::mem::take(&mut self.needs_ticket).then(|| {
             self.tickets += 1;
             self.tickets
@@ -191,20 +191,20 @@ impl ReadQueue {
     }
 
     /// Returns the next ticket, and has it confirmed even if no read needs it.
-    pub fn request_ticket(&mut self) -> u64 {
+    pub(crate) fn request_ticket(&mut self) -> u64 {
         self.needs_ticket = true;
         self.tickets + 1
     }
 
-    pub fn needs_ticket(&self) -> bool {
+    pub(crate) fn needs_ticket(&self) -> bool {
         self.needs_ticket
     }
 
-    pub fn confirmed_ticket(&self) -> u64 {
+    pub(crate) fn confirmed_ticket(&self) -> u64 {
         self.confirmed
     }
 
-    pub fn confirmed(&mut self, ready: ReadReady) {
+    pub(crate) fn confirmed(&mut self, ready: ReadReady) {
         if ready.ticket <= self.tickets {
             self.confirmed = self.confirmed.max(ready.ticket);
         }
@@ -217,7 +217,7 @@ impl ReadQueue {
     }
 
     /// Removes the reads that may be served from the state at `applied`.
-    pub fn take_ready(&mut self, applied: Index, writes: WriteProgress) -> VecDeque<Read> {
+    pub(crate) fn take_ready(&mut self, applied: Index, writes: WriteProgress) -> VecDeque<Read> {
         let mut ready = VecDeque::new();
         let mut are_current = true;
         self.batches.retain_mut(|batch| {
@@ -242,7 +242,7 @@ impl ReadQueue {
 
     /// Removes the oldest read, if it arrived before the write at this position.
     #[inline]
-    pub fn pop_before(&mut self, position: u64) -> Option<Read> {
+    pub(crate) fn pop_before(&mut self, position: u64) -> Option<Read> {
         let reads = &mut self.batches.front_mut()?.reads;
         if reads.front()?.position > position {
             return None;
@@ -256,13 +256,13 @@ impl ReadQueue {
     }
 
     /// The reads that [`ReadQueue::pop_before`] would remove.
-    pub fn before(&self, position: u64) -> impl Iterator<Item = &Read> {
+    pub(crate) fn before(&self, position: u64) -> impl Iterator<Item = &Read> {
         let reads = self.batches.iter().flat_map(|batch| &batch.reads);
         reads.take_while(move |read| read.position <= position)
     }
 
     /// The deadline of the read that has been here longest.
-    pub fn oldest_deadline(&self) -> Option<Ticks> {
+    pub(crate) fn oldest_deadline(&self) -> Option<Ticks> {
         let oldest = self.batches.front()?;
         Some(match oldest.reads.front()?.kind {
             ReadKind::Settings(_, deadline) => deadline,
@@ -272,14 +272,14 @@ impl ReadQueue {
 
     /// No read times out before this.
     #[inline]
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         let oldest = self.batches.front()?.conditions.deadline;
         Some(self.early_deadline.map_or(oldest, |early| early.min(oldest)))
     }
 
     /// Removes the reads that have timed out, each with whether it had its read index. Also returns the lowest ticket
     /// that is still needed.
-    pub fn take_overdue(&mut self, now: Ticks) -> (Vec<(Read, bool)>, u64) {
+    pub(crate) fn take_overdue(&mut self, now: Ticks) -> (Vec<(Read, bool)>, u64) {
         let is_overdue = |batch: &Batch| batch.conditions.deadline <= now;
         let overdue: VecDeque<_> = if self.early_deadline.is_none() {
             self.batches
@@ -306,7 +306,7 @@ impl ReadQueue {
         (overdue, needed.unwrap_or(self.tickets + 1))
     }
 
-    pub fn take_all(&mut self) -> Vec<Read> {
+    pub(crate) fn take_all(&mut self) -> Vec<Read> {
         let (all, _) = self.take_overdue(Ticks(u64::MAX));
         all.into_iter().map(|(read, _)| read).collect()
     }

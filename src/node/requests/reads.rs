@@ -23,7 +23,7 @@ const SETTINGS_WAIT_MIN_MS: u64 = 500;
 
 /// A script that may not write, with the state that it reads.
 #[derive(Debug)]
-pub struct ScriptRead {
+pub(crate) struct ScriptRead {
     pub write: Arc<Write>,
     pub store: Arc<Store>,
     pub time_ms: u64,
@@ -33,7 +33,7 @@ pub struct ScriptRead {
 
 /// The read path.
 #[derive(Debug)]
-pub struct Reads {
+pub(crate) struct Reads {
     queue: ReadQueue,
     held: HeldReads,
     local: LocalReads,
@@ -53,7 +53,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    pub fn new(cx: &Context, feeds: Feeds) -> Reads {
+    pub(crate) fn new(cx: &Context, feeds: Feeds) -> Reads {
         Reads {
             queue: ReadQueue::default(),
             held: HeldReads::default(),
@@ -70,11 +70,11 @@ impl Reads {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queue.len() + self.held.len() + self.scripts.len()
     }
 
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let timeout = self
             .queue
             .deadline()
@@ -88,36 +88,36 @@ impl Reads {
             .min()
     }
 
-    pub fn feeds(&self) -> &Feeds {
+    pub(crate) fn feeds(&self) -> &Feeds {
         &self.feeds
     }
 
-    pub fn freshness(&self) -> &Freshness {
+    pub(crate) fn freshness(&self) -> &Freshness {
         &self.freshness
     }
 
     /// Whether any read depends on how soon this node learns of a commit. A linearizable one can ask for the index.
     #[inline]
-    pub fn wants_commits(&self) -> bool {
+    pub(crate) fn wants_commits(&self) -> bool {
         !self.feeds.stale_readers().is_empty() || !self.held.is_idle()
     }
 
-    pub fn views(&self) -> &Views {
+    pub(crate) fn views(&self) -> &Views {
         &self.views
     }
 
     /// Sets the deadline of the next reads, because they have already waited elsewhere. `None` ends that.
-    pub fn set_deadline(&mut self, deadline: Option<Ticks>) {
+    pub(crate) fn set_deadline(&mut self, deadline: Option<Ticks>) {
         self.earlier_deadline = deadline;
     }
 
     #[inline]
-    pub fn next_deadline(&self, cx: &Context) -> Ticks {
+    pub(crate) fn next_deadline(&self, cx: &Context) -> Ticks {
         self.earlier_deadline.unwrap_or_else(|| cx.request_deadline())
     }
 
     #[inline]
-    pub fn submit(&mut self, cx: &mut Context, is_diverged: bool, read: Read, mode: ReadMode) {
+    pub(crate) fn submit(&mut self, cx: &mut Context, is_diverged: bool, read: Read, mode: ReadMode) {
         match mode {
             // After a start, or with an empty data directory, every key could be missing.
             ReadMode::Stale if cx.store.applied() == 0 => {
@@ -169,41 +169,41 @@ impl Reads {
         applied == self.first_applied || is_confirmed && (read.follows_writes || applied < self.first_logged)
     }
 
-    pub fn local(&self) -> &LocalReads {
+    pub(crate) fn local(&self) -> &LocalReads {
         &self.local
     }
 
-    pub fn local_mut(&mut self) -> &mut LocalReads {
+    pub(crate) fn local_mut(&mut self) -> &mut LocalReads {
         &mut self.local
     }
 
     /// Accepts a read for which the applied state is already current.
-    pub fn submit_confirmed(&mut self, cx: &Context, read: Read) {
+    pub(crate) fn submit_confirmed(&mut self, cx: &Context, read: Read) {
         self.queue.push_confirmed(read, self.next_deadline(cx));
     }
 
     /// Requests one read index for all reads that arrived since the last call.
-    pub fn start_batch(&mut self, cx: &mut Context) {
+    pub(crate) fn start_batch(&mut self, cx: &mut Context) {
         if let Some(ticket) = self.queue.take_ticket() {
             cx.raft.read(ticket);
         }
     }
 
     /// Returns a ticket that [`Reads::confirmed_ticket`] reaches once a quorum has confirmed the leader after now.
-    pub fn request_ticket(&mut self) -> u64 {
+    pub(crate) fn request_ticket(&mut self) -> u64 {
         self.queue.request_ticket()
     }
 
     /// Whether [`Reads::start_batch`] has work to do.
-    pub fn needs_ticket(&self) -> bool {
+    pub(crate) fn needs_ticket(&self) -> bool {
         self.queue.needs_ticket()
     }
 
-    pub fn confirmed_ticket(&self) -> u64 {
+    pub(crate) fn confirmed_ticket(&self) -> u64 {
         self.queue.confirmed_ticket()
     }
 
-    pub fn on_confirmed(&mut self, confirmed: Vec<ReadReady>, now: Ticks) {
+    pub(crate) fn on_confirmed(&mut self, confirmed: Vec<ReadReady>, now: Ticks) {
         for ready in confirmed {
             self.freshness.confirmed(ready, now);
             self.queue.confirmed(ready);
@@ -211,12 +211,12 @@ impl Reads {
     }
 
     /// The scripts that are ready to run.
-    pub fn scripts(&mut self) -> &mut Vec<ScriptRead> {
+    pub(crate) fn scripts(&mut self) -> &mut Vec<ScriptRead> {
         &mut self.scripts
     }
 
     /// Serves the confirmed reads whose read index is applied. See [`HeldReads::release`] for `try_script`.
-    pub fn serve_ready(
+    pub(crate) fn serve_ready(
         &mut self,
         cx: &Context,
         is_diverged: bool,
@@ -274,7 +274,7 @@ impl Reads {
     /// They cannot wait for overdue keys, and need not: the write's entry is committed, and its time follows their
     /// arrival.
     #[inline]
-    pub fn serve_before(&mut self, cx: &Context, is_diverged: bool, position: u64, entry_ms: u64) {
+    pub(crate) fn serve_before(&mut self, cx: &Context, is_diverged: bool, position: u64, entry_ms: u64) {
         let mut later = None;
         while let Some(read) = self.pop_before(position) {
             let store = match has_overdue(cx) {
@@ -293,7 +293,7 @@ impl Reads {
     }
 
     /// The connections for which [`Reads::serve_before`] would serve a read that follows a write.
-    pub fn connections_before(&self, position: u64) -> impl Iterator<Item = &Answers> {
+    pub(crate) fn connections_before(&self, position: u64) -> impl Iterator<Item = &Answers> {
         let reads = self.queue.before(position).filter(|read| read.follows_writes);
         let mut previous: Option<&Answers> = None;
         reads.map(|read| &read.local.answers).filter(move |next| {
@@ -304,12 +304,12 @@ impl Reads {
     }
 
     /// Records that a pending read must not see the write at this position.
-    pub fn precede(&mut self, position: u64) {
+    pub(crate) fn precede(&mut self, position: u64) {
         self.last_overlap = Some(position);
     }
 
     /// Fails the reads that might otherwise see a later write of their connection in the snapshot.
-    pub fn on_snapshot_installed(&mut self) {
+    pub(crate) fn on_snapshot_installed(&mut self) {
         let Some(position) = self.last_overlap.take() else {
             return;
         };
@@ -407,7 +407,7 @@ impl Reads {
         Outcome::View(self.views.take(store, db, &self.feeds))
     }
 
-    pub fn start_feed(
+    pub(crate) fn start_feed(
         &self,
         cx: &Context,
         is_diverged: bool,
@@ -433,7 +433,7 @@ impl Reads {
 
     /// Runs before Raft's output is collected, so that a new probe is sent in the same iteration. Returns the
     /// reason if this node is out of date or its shard is fenced.
-    pub fn end_stale_feeds(&mut self, cx: &mut Context, has_blocked: bool) -> Option<&'static str> {
+    pub(crate) fn end_stale_feeds(&mut self, cx: &mut Context, has_blocked: bool) -> Option<&'static str> {
         let has_clients = has_blocked || self.feeds.tracker().is_active();
         let has_feeds = has_clients || self.feeds.len() + self.feeds.broker().subscribers() > 0;
         let (now, is_stalled, gaps_ms) = (cx.now.ticks, cx.is_stalled(), cx.gaps_ms());
@@ -448,7 +448,7 @@ impl Reads {
 
     /// Fails the reads whose deadline has passed, or all of them on a removed node, which no leader would confirm.
     /// `keeps_tickets` says that others wait for a requested ticket.
-    pub fn time_out(&mut self, cx: &mut Context, keeps_tickets: bool) {
+    pub(crate) fn time_out(&mut self, cx: &mut Context, keeps_tickets: bool) {
         if !self.held.is_idle() {
             for read in self.held.take_late(cx.overdue()) {
                 let text = "a key is due to expire, and this node did not learn in time whether a write has extended \
@@ -493,7 +493,7 @@ impl Reads {
         }
     }
 
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         let reads = self.held.take_late(Ticks(u64::MAX)).into_iter();
         let reads = reads.chain(self.queue.take_all()).map(|read| read.local);
         for local in reads.chain(self.scripts.drain(..).map(|script| script.local)) {

@@ -15,7 +15,7 @@ use crate::raft::{EntryId, NodeId, Term, Ticks};
 use crate::transport::CallError;
 
 /// How long a parked request waits before it is tried again with the same leader.
-pub const RETRY_MS: u64 = 20;
+pub(crate) const RETRY_MS: u64 = 20;
 
 /// How long a leader may still reply after another one is known.
 const GRACE_MS: u64 = 100;
@@ -23,7 +23,7 @@ const GRACE_MS: u64 = 100;
 /// Tracks each request for the leader until it has a reply. Methods that return a [`Parked`] request leave it to the
 /// caller to execute, because this node leads.
 #[derive(Debug)]
-pub struct Router<C> {
+pub(crate) struct Router<C> {
     pending: PendingWrites<C>,
     /// The term and leader for which the deadlines of forwarded requests were last shortened.
     noticed_leader: Option<(Term, NodeId)>,
@@ -33,7 +33,7 @@ pub struct Router<C> {
 }
 
 impl<C> Router<C> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Router {
             pending: PendingWrites::default(),
             noticed_leader: None,
@@ -42,11 +42,11 @@ impl<C> Router<C> {
         }
     }
 
-    pub fn pending(&self) -> &PendingWrites<C> {
+    pub(crate) fn pending(&self) -> &PendingWrites<C> {
         &self.pending
     }
 
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let retry = self.pending.has_parked().then_some(self.retry_parked_at);
         self.pending
             .deadline()
@@ -56,17 +56,17 @@ impl<C> Router<C> {
             .min()
     }
 
-    pub fn retry_at(&mut self, at: Ticks) {
+    pub(crate) fn retry_at(&mut self, at: Ticks) {
         self.retry_parked_at = at;
     }
 
-    pub fn on_proposed(&mut self, id: EntryId, deadline: Ticks, origin: Origin<C>) {
+    pub(crate) fn on_proposed(&mut self, id: EntryId, deadline: Ticks, origin: Origin<C>) {
         self.pending.proposed(id, deadline, origin);
     }
 
     /// Returns the caller that waits for this entry, and fails the writes that it has replaced.
     #[inline]
-    pub fn on_applied(&mut self, id: EntryId, host: &mut impl Host<CallId = C>) -> Option<Origin<C>> {
+    pub(crate) fn on_applied(&mut self, id: EntryId, host: &mut impl Host<CallId = C>) -> Option<Origin<C>> {
         let (own, replaced) = self.pending.applied(id);
         for origin in replaced {
             let text = "another leader's entry replaced this write; nothing was written";
@@ -76,7 +76,7 @@ impl<C> Router<C> {
     }
 
     /// Fails the proposed writes that the leader's snapshot covers.
-    pub fn on_replaced(&mut self, last: EntryId, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn on_replaced(&mut self, last: EntryId, host: &mut impl Host<CallId = C>) {
         for origin in self.pending.covered(last.index) {
             origin.reply(covered_by_snapshot(), host);
         }
@@ -84,13 +84,13 @@ impl<C> Router<C> {
 
     /// When the oldest write that this leader has proposed for a caller times out.
     #[inline]
-    pub fn first_proposed_deadline(&mut self) -> Option<Ticks> {
+    pub(crate) fn first_proposed_deadline(&mut self) -> Option<Ticks> {
         self.pending.first_proposed_deadline()
     }
 
     /// Forwards a new request, or parks it until there is a leader.
     #[must_use]
-    pub fn route(
+    pub(crate) fn route(
         &mut self,
         cx: &mut Context,
         request: Bytes,
@@ -107,7 +107,7 @@ impl<C> Router<C> {
     }
 
     /// Removes the parked requests for a retry, if the leader has changed or enough time has passed.
-    pub fn take_retries(&mut self, cx: &Context) -> Option<impl Iterator<Item = Parked<C>> + use<C>> {
+    pub(crate) fn take_retries(&mut self, cx: &Context) -> Option<impl Iterator<Item = Parked<C>> + use<C>> {
         if !self.pending.has_parked() {
             return None;
         }
@@ -122,7 +122,7 @@ impl<C> Router<C> {
 
     /// Routes a request from [`Router::take_retries`] again.
     #[must_use]
-    pub fn retry(
+    pub(crate) fn retry(
         &mut self,
         cx: &Context,
         parked: Parked<C>,
@@ -179,7 +179,7 @@ impl<C> Router<C> {
 
     /// After a leader change, gives the former leader, which may hang, only a short time to reply. One that transferred
     /// leadership replies immediately, so its requests are unaffected. Returns whether there is a new leader.
-    pub fn notice_leader_change(&mut self, cx: &Context) -> bool {
+    pub(crate) fn notice_leader_change(&mut self, cx: &Context) -> bool {
         let leader = cx.leader_in_term();
         if let Some((_, id)) = leader
             && leader != self.noticed_leader
@@ -195,7 +195,13 @@ impl<C> Router<C> {
     }
 
     /// Parks a request behind all earlier ones.
-    pub fn park_new(&mut self, cx: &mut Context, request: &PeerRequest, deadline: Ticks, origin: Origin<C>) {
+    pub(crate) fn park_new(
+        &mut self,
+        cx: &mut Context,
+        request: &PeerRequest,
+        deadline: Ticks,
+        origin: Origin<C>,
+    ) {
         let parked = Parked::new(cx.next_sequence(), deadline, request.encode(), origin);
         self.park(cx, parked);
     }
@@ -209,7 +215,7 @@ impl<C> Router<C> {
     }
 
     /// Handles the leader's reply to a forwarded request, or the reason why there is none.
-    pub fn on_response(&mut self, cx: &Context, sequence: u64, result: Result<Bytes, CallError>) {
+    pub(crate) fn on_response(&mut self, cx: &Context, sequence: u64, result: Result<Bytes, CallError>) {
         let Some(call) = self.pending.take_forwarded(sequence) else {
             return;
         };
@@ -234,13 +240,13 @@ impl<C> Router<C> {
     }
 
     /// Fails the requests whose deadline has passed.
-    pub fn time_out(&mut self, cx: &Context, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn time_out(&mut self, cx: &Context, host: &mut impl Host<CallId = C>) {
         while let Some(overdue) = self.pending.take_overdue(cx.overdue()) {
             fail(cx, overdue, host);
         }
     }
 
-    pub fn stop(&mut self, cx: &Context, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn stop(&mut self, cx: &Context, host: &mut impl Host<CallId = C>) {
         for waiting in self.pending.take_all() {
             fail(cx, waiting, host);
         }

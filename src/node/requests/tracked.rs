@@ -19,7 +19,7 @@ use crate::raft::{Index, Ticks};
 
 /// Bounded by the connections' limits on requests in flight.
 #[derive(Debug)]
-pub struct TrackedRequests {
+pub(crate) struct TrackedRequests {
     tracker: Tracker,
     /// By the ticket with which they were submitted.
     pending: BTreeMap<u64, Pending>,
@@ -45,7 +45,7 @@ struct Pending {
 }
 
 impl TrackedRequests {
-    pub fn new(tracker: Tracker) -> TrackedRequests {
+    pub(crate) fn new(tracker: Tracker) -> TrackedRequests {
         // Bounded by `pending`: each request has one reply.
         let (sender, inbox) = mpsc::unbounded_channel();
         TrackedRequests {
@@ -61,12 +61,12 @@ impl TrackedRequests {
     }
 
     #[inline]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
     /// Returns where the request's reply must go instead. `keys` is `None` for a write that reads nothing.
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         client: u64,
         local: Local,
@@ -91,14 +91,14 @@ impl TrackedRequests {
     }
 
     /// Where the reply to a request finally goes, whether or not it was admitted here.
-    pub fn caller_of<'a>(&'a self, local: &'a Local) -> &'a Answers {
+    pub(crate) fn caller_of<'a>(&'a self, local: &'a Local) -> &'a Answers {
         let pending = self.pending.get(&local.ticket);
         let own = pending.filter(|_| local.answers.same_channel(&self.sender));
         own.map_or(&local.answers, |pending| &pending.local.answers)
     }
 
     /// Call it after an admitted write was submitted, with the position by which its entry will be recognized.
-    pub fn on_write_submitted(&mut self, ticket: u64, position: Option<u64>) {
+    pub(crate) fn on_write_submitted(&mut self, ticket: u64, position: Option<u64>) {
         let Some(pending) = self.pending.get_mut(&ticket) else {
             return;
         };
@@ -111,7 +111,7 @@ impl TrackedRequests {
 
     /// Call it before an entry's changes are recorded. `own` is its position if it is a write of this node.
     #[cold]
-    pub fn before_changes(&mut self, cx: &Context, acknowledged: Index, own: Option<u64>) {
+    pub(crate) fn before_changes(&mut self, cx: &Context, acknowledged: Index, own: Option<u64>) {
         self.receive(cx, acknowledged);
         let ticket = own.and_then(|position| self.by_position.get(&position));
         if let Some(pending) = ticket.and_then(|ticket| self.pending.get(ticket)) {
@@ -120,7 +120,7 @@ impl TrackedRequests {
     }
 
     /// Call it before a snapshot is recorded, which may contain any of the pending writes.
-    pub fn before_snapshot(&mut self, cx: &Context, acknowledged: Index) {
+    pub(crate) fn before_snapshot(&mut self, cx: &Context, acknowledged: Index) {
         self.receive(cx, acknowledged);
         for pending in self.pending.values() {
             self.tracker.on_read(pending.client, pending.local.ticket, &[]);
@@ -129,7 +129,7 @@ impl TrackedRequests {
 
     /// Sends the replies that are due at `now`. `acknowledged` is the last index that a leader reported as applied.
     #[cold]
-    pub fn release(&mut self, cx: &Context, acknowledged: Index, now: Ticks) {
+    pub(crate) fn release(&mut self, cx: &Context, acknowledged: Index, now: Ticks) {
         self.receive(cx, acknowledged);
         let applied = Index(cx.store.applied());
         let is_due = |(index, deadline, _): &(Index, Ticks, Answer)| *index <= applied || *deadline <= now;

@@ -9,7 +9,7 @@ use crate::transport::Report;
 
 /// The pending RAFT TRANSFER requests. The caller bounds them by `max_pending`.
 #[derive(Debug)]
-pub struct Transfers<C>(Vec<PendingTransfer<C>>);
+pub(crate) struct Transfers<C>(Vec<PendingTransfer<C>>);
 
 #[derive(Debug)]
 struct PendingTransfer<C> {
@@ -21,20 +21,20 @@ struct PendingTransfer<C> {
 }
 
 impl<C> Transfers<C> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Transfers(Vec::new())
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         self.0.iter().map(|transfer| transfer.deadline).min()
     }
 
     /// Waits for the transfer that is already in progress.
-    pub fn join(&mut self, deadline: Ticks, origin: Origin<C>) {
+    pub(crate) fn join(&mut self, deadline: Ticks, origin: Origin<C>) {
         self.0.push(PendingTransfer {
             target: None,
             deadline,
@@ -43,7 +43,7 @@ impl<C> Transfers<C> {
         });
     }
 
-    pub fn start(
+    pub(crate) fn start(
         &mut self,
         cx: &mut Context,
         health: &Report,
@@ -75,7 +75,7 @@ impl<C> Transfers<C> {
     }
 
     /// Replies when a transfer has ended or the request times out: back-to-back transfers may hide the end.
-    pub fn advance(&mut self, cx: &mut Context, health: &Report, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn advance(&mut self, cx: &mut Context, health: &Report, host: &mut impl Host<CallId = C>) {
         let (own, now, in_progress) = (cx.raft.id(), cx.now.ticks, cx.raft.is_transferring());
         let leader = cx.raft.leader();
         for transfer in std::mem::take(&mut self.0) {
@@ -111,7 +111,7 @@ impl<C> Transfers<C> {
         }
     }
 
-    pub fn stop(&mut self, host: &mut impl Host<CallId = C>) {
+    pub(crate) fn stop(&mut self, host: &mut impl Host<CallId = C>) {
         for transfer in std::mem::take(&mut self.0) {
             let text = "the node is shutting down before leadership was transferred";
             transfer.origin.reply(Reply::error(Code::TryAgain, text), host);

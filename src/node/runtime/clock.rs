@@ -9,18 +9,18 @@ use crate::raft::Ticks;
 
 /// Counts from process start, including system suspend: a lease or promise must expire while this machine sleeps.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
+pub(crate) struct Clock {
     origin: Duration,
 }
 
 impl Clock {
-    pub fn start() -> Clock {
+    pub(crate) fn start() -> Clock {
         Clock {
             origin: time_with_suspend(),
         }
     }
 
-    pub fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         Now {
             ticks: self.ticks(),
             wall_ms: unix_time().as_millis() as u64,
@@ -33,7 +33,7 @@ impl Clock {
     }
 
     /// Converts ticks to a timer deadline. A time in the past becomes now.
-    pub fn instant(&self, ticks: Ticks) -> Instant {
+    pub(crate) fn instant(&self, ticks: Ticks) -> Instant {
         Instant::now() + Duration::from_millis(ticks.since(self.ticks()))
     }
 }

@@ -27,7 +27,7 @@ use crate::transport::{EventReceiver, StoredSecret};
 /// A timer this late, or an iteration this long, shows that the process was stalled.
 const STALL: Duration = Duration::from_millis(50);
 
-pub struct Driver {
+pub(crate) struct Driver {
     engine: Engine,
     io: Io,
     events: EventReceiver,
@@ -46,7 +46,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    pub fn new(
+    pub(crate) fn new(
         engine: Engine,
         io: Io,
         queue: Queue,
@@ -72,12 +72,12 @@ impl Driver {
         }
     }
 
-    pub fn with_memory_limit(self, limit: Option<MemoryLimit>) -> Driver {
+    pub(crate) fn with_memory_limit(self, limit: Option<MemoryLimit>) -> Driver {
         let memory = limit.and_then(MemoryGauge::open);
         Driver { memory, ..self }
     }
 
-    pub fn with_secret(self, stored_secret: Option<Arc<StoredSecret>>) -> Driver {
+    pub(crate) fn with_secret(self, stored_secret: Option<Arc<StoredSecret>>) -> Driver {
         Driver {
             stored_secret,
             ..self
@@ -85,7 +85,7 @@ impl Driver {
     }
 
     /// Runs the event loop, then replies to all pending requests and stops the transport and the threads.
-    pub async fn run(mut self, stop: CancellationToken) -> Result<(), NodeError> {
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), NodeError> {
         let mut inputs = Inputs::default();
         let mut result = self.event_loop(&mut inputs, stop).await;
         if result.is_ok() {

@@ -39,7 +39,7 @@ pub(super) struct FaultInjector {
 
 impl FaultInjector {
     /// Returns `None` unless `raftline dev` started this node.
-    pub fn start(cx: &Context) -> Option<FaultInjector> {
+    pub(crate) fn start(cx: &Context) -> Option<FaultInjector> {
         if !cx.options.faults_from_stdin {
             return None;
         }
@@ -73,12 +73,12 @@ impl FaultInjector {
         }
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         self.held.keys().next().map(|(due, _)| *due)
     }
 
     /// Removes the events that are dropped or delayed, and adds those whose delay is over.
-    pub fn apply(&mut self, now: Ticks, events: &mut Vec<Event>) {
+    pub(crate) fn apply(&mut self, now: Ticks, events: &mut Vec<Event>) {
         let (faults, own) = (self.faults.borrow(), self.own);
         let affects = |nodes: &BTreeSet<u64>, peer: NodeId| nodes.contains(&peer.0) || nodes.contains(&own.0);
         events.retain(|event| !sender(event).is_some_and(|peer| affects(&faults.isolated, peer)));

@@ -423,7 +423,7 @@ fn loading() -> Error {
 }
 
 /// The error for a request that arrives during shutdown.
-pub fn stopping() -> Error {
+pub(crate) fn stopping() -> Error {
     Error::new(Code::ReadOnly, format!("{}; nothing was done", Error::STOPPING))
 }
 

@@ -25,7 +25,7 @@ use crate::storage::{CacheBound, Committed, Deletions};
 use crate::transport::{CallId, Members, Report, Transport};
 
 /// Performs network and disk I/O for the replica.
-pub struct Io {
+pub(crate) struct Io {
     pub clock: Clock,
     pub transport: Arc<Transport>,
     pub disk: Disk,
@@ -218,7 +218,7 @@ impl EngineHost for Io {
 }
 
 /// Joins the threads with a timeout: a disk may hang, and this thread still has clients to close.
-pub async fn stop_threads(io: Io) {
+pub(crate) async fn stop_threads(io: Io) {
     const STOP_MAX: Duration = Duration::from_secs(3);
     let Io { disk, snapshots, .. } = io;
     let stopped = tokio::task::spawn_blocking(move || {

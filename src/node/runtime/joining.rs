@@ -17,7 +17,7 @@ use crate::transport::{JoinRequest, JoinSecret, Transport};
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The actions in flight: at most one exchange per address, or one write. Dropping this aborts them.
-pub struct JoinIo {
+pub(crate) struct JoinIo {
     transport: Arc<Transport>,
     dir: PathBuf,
     requests: mpsc::Receiver<JoinRequest>,
@@ -25,7 +25,7 @@ pub struct JoinIo {
 }
 
 impl JoinIo {
-    pub fn start(transport: &Arc<Transport>, dir: PathBuf, secret: Option<JoinSecret>) -> JoinIo {
+    pub(crate) fn start(transport: &Arc<Transport>, dir: PathBuf, secret: Option<JoinSecret>) -> JoinIo {
         JoinIo {
             transport: Arc::clone(transport),
             dir,
@@ -35,7 +35,7 @@ impl JoinIo {
     }
 
     /// Waits for the next input. Cancel safe.
-    pub async fn next(&mut self) -> Option<JoinInput> {
+    pub(crate) async fn next(&mut self) -> Option<JoinInput> {
         tokio::select! {
             Some(Ok(input)) = self.actions.join_next() => Some(input),
             request = self.requests.recv() => request.map(request_input),
@@ -43,12 +43,12 @@ impl JoinIo {
     }
 
     /// Adds the inputs that are ready.
-    pub fn drain(&mut self, inputs: &mut Vec<JoinInput>) {
+    pub(crate) fn drain(&mut self, inputs: &mut Vec<JoinInput>) {
         inputs.extend(std::iter::from_fn(|| self.actions.try_join_next()).flatten());
         inputs.extend(std::iter::from_fn(|| self.requests.try_recv().ok()).map(request_input));
     }
 
-    pub fn perform(&mut self, action: JoinAction) {
+    pub(crate) fn perform(&mut self, action: JoinAction) {
         match action {
             JoinAction::Exchange(address, profile) => {
                 let transport = Arc::clone(&self.transport);

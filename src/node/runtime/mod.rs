@@ -31,15 +31,17 @@ pub(crate) use faults::Faults;
 pub(crate) use handle::is_stopping;
 #[cfg(test)]
 pub(crate) use handle::reply_loading;
-pub use handle::{Node, Queue, stopping};
+pub(crate) use handle::stopping;
+pub use handle::{Node, Queue};
 pub use persist::persist_batch;
 pub(crate) use shards::{announce_leader, link_shards, share_cluster_clients};
 pub use snapshot_workers::yield_to_requests;
-pub use startup::{Loaded, run};
+pub use startup::Loaded;
+pub(crate) use startup::run;
 
 /// The options of all parts of a node.
 #[derive(Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// For the replica.
     pub machine: context::Options,
     /// For the Raft core; the seed is replaced by a random one.
@@ -55,7 +57,7 @@ pub struct Options {
 }
 
 /// The event loop's heartbeat, for a watchdog.
-pub struct Pulse {
+pub(crate) struct Pulse {
     /// The maximum time between two calls.
     pub interval: Duration,
     /// The callback, which must not block.

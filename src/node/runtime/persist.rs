@@ -20,7 +20,7 @@ use crate::storage::{CacheBound, Committed, ObsoleteFiles, PersistError, SparePr
 
 /// A handle to the disk thread. Its queue holds at most one batch and a few small jobs.
 #[derive(Debug)]
-pub struct Disk {
+pub(crate) struct Disk {
     jobs: Arc<mpsc::Sender<Job>>,
     thread: thread::JoinHandle<()>,
     is_blank: bool,
@@ -28,7 +28,7 @@ pub struct Disk {
 
 /// What the disk thread can do.
 #[derive(Debug)]
-pub enum Job {
+pub(crate) enum Job {
     /// Make a batch durable; [`Done::Persisted`] follows.
     Persist(Batch),
     /// Register this node's snapshot and drop the log up to an entry that it covers; [`Done::Adopted`] follows.
@@ -113,7 +113,7 @@ const PREPARE_RETRY: Duration = Duration::from_secs(10);
 
 impl Disk {
     /// Starts the disk, mark and preallocation threads. `remove` receives obsolete files and must not block.
-    pub fn start<F: Fs>(
+    pub(crate) fn start<F: Fs>(
         mut storage: Storage<F>,
         remove: impl Fn(ObsoleteFiles<F>) + Send + 'static,
     ) -> std::io::Result<(Disk, async_mpsc::UnboundedReceiver<Done>)> {
@@ -144,13 +144,13 @@ impl Disk {
     }
 
     /// Queues a job. Jobs run in order.
-    pub fn submit(&self, job: Job) {
+    pub(crate) fn submit(&self, job: Job) {
         // Without the thread there is `Done::Failed`, which ends the driver.
         let _ = self.jobs.send(job);
     }
 
     /// Finishes the queued jobs and joins the thread.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         drop(self.jobs);
         if self.thread.join().is_err() {
             tracing::error!("the disk thread has panicked");

@@ -30,7 +30,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
-pub struct SnapshotThreads {
+pub(crate) struct SnapshotThreads {
     chunks: mpsc::SyncSender<ChunkJob>,
     files: mpsc::Sender<FileJob>,
     stopping: Arc<AtomicBool>,
@@ -77,7 +77,7 @@ enum FileJob {
 }
 
 impl SnapshotThreads {
-    pub fn start(
+    pub(crate) fn start(
         snapshots: Snapshots,
         archive: Archive,
     ) -> std::io::Result<(SnapshotThreads, async_mpsc::UnboundedReceiver<SnapshotEvent>)> {
@@ -126,17 +126,17 @@ impl SnapshotThreads {
     }
 
     /// Fills in an InstallSnapshot; `SnapshotEvent::Filled` follows, if it is not dropped.
-    pub fn send_chunk(&self, envelope: Envelope) {
+    pub(crate) fn send_chunk(&self, envelope: Envelope) {
         let _ = self.chunks.try_send(ChunkJob::Send(envelope));
     }
 
     /// Stores a leader's chunk; `SnapshotEvent::Stored` follows, if it is not dropped.
-    pub fn store_chunk(&self, envelope: Envelope) {
+    pub(crate) fn store_chunk(&self, envelope: Envelope) {
         let _ = self.chunks.try_send(ChunkJob::Store(envelope));
     }
 
     /// Says whether a snapshot that is being received must go to the disk only.
-    pub fn receive_to_disk(&self, is_wanted: bool) {
+    pub(crate) fn receive_to_disk(&self, is_wanted: bool) {
         self.to_disk.is_wanted.store(is_wanted, Ordering::Relaxed);
     }
 
@@ -154,14 +154,14 @@ impl SnapshotThreads {
     }
 
     /// Writes a snapshot; `SnapshotEvent::Written` follows.
-    pub fn take(&self, header: SnapshotHeader, view: View, history: History) {
+    pub(crate) fn take(&self, header: SnapshotHeader, view: View, history: History) {
         let _ = self
             .files
             .send(FileJob::Take(header, Box::new(view), Box::new(history)));
     }
 
     /// Whether a snapshot has lacked space since the last call.
-    pub fn take_lacked_space(&self) -> bool {
+    pub(crate) fn take_lacked_space(&self) -> bool {
         self.shortage.0.swap(false, Ordering::Relaxed)
     }
 
@@ -171,18 +171,18 @@ impl SnapshotThreads {
     }
 
     /// Removes the saved feed history to free disk space.
-    pub fn remove_history(&self) {
+    pub(crate) fn remove_history(&self) {
         let _ = self.files.send(FileJob::RemoveHistory);
     }
 
     /// Returns a function that removes files in the background.
-    pub fn remover(&self) -> impl Fn(ObsoleteFiles) + Send + use<> {
+    pub(crate) fn remover(&self) -> impl Fn(ObsoleteFiles) + Send + use<> {
         let files = self.files.clone();
         move |obsolete| drop(files.send(FileJob::Remove(obsolete)))
     }
 
     /// Joins the threads and discards unfinished work. Blocks until every remover is dropped.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         self.stopping.store(true, Ordering::Relaxed);
         drop((self.chunks, self.files));
         for thread in self.threads {

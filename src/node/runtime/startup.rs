@@ -31,7 +31,7 @@ use crate::transport::{Members, Transport};
 ///
 /// # Errors
 /// The reason why the node had to stop.
-pub async fn run(
+pub(crate) async fn run(
     mut options: Options,
     listener: TcpListener,
     mut queue: Queue,

@@ -15,7 +15,7 @@ const STAY_MAX: Duration = Duration::from_millis(20);
 
 /// The driver's share of its thread.
 #[derive(Debug)]
-pub struct ThreadShare {
+pub(crate) struct ThreadShare {
     runtime: RuntimeMetrics,
     pressure: Arc<Pressure>,
     left_at: Instant,
@@ -26,7 +26,7 @@ pub struct ThreadShare {
 
 impl ThreadShare {
     /// Must be called in the driver's runtime.
-    pub fn new(pressure: Arc<Pressure>) -> ThreadShare {
+    pub(crate) fn new(pressure: Arc<Pressure>) -> ThreadShare {
         ThreadShare {
             runtime: Handle::current().metrics(),
             pressure,
@@ -38,18 +38,18 @@ impl ThreadShare {
     }
 
     /// Whether a busy driver may continue without yielding.
-    pub fn may_continue(&self) -> bool {
+    pub(crate) fn may_continue(&self) -> bool {
         Instant::now() < self.stays_until
     }
 
     /// Call before yielding. Returns how long the driver held the thread.
-    pub fn leave(&mut self) -> Duration {
+    pub(crate) fn leave(&mut self) -> Duration {
         self.left_at = Instant::now();
         self.parks = self.runtime.worker_park_count(0);
         self.left_at - self.back_at
     }
 
-    pub fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         let now = Instant::now();
         // If the thread has parked meanwhile, no task has waited for long.
         let round = if self.runtime.worker_park_count(0) == self.parks {

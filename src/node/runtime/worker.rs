@@ -9,20 +9,20 @@ use crate::base::platform::next_job;
 const QUEUE_MAX: usize = 16;
 
 /// The thread exits when this is dropped.
-pub struct Worker {
+pub(crate) struct Worker {
     name: &'static str,
     jobs: SyncSender<Box<dyn FnOnce() + Send>>,
 }
 
 impl Worker {
-    pub fn start(name: &'static str) -> io::Result<Worker> {
+    pub(crate) fn start(name: &'static str) -> io::Result<Worker> {
         let (jobs, queue) = sync_channel::<Box<dyn FnOnce() + Send>>(QUEUE_MAX);
         let run_all = move || iter::from_fn(|| next_job(&queue)).for_each(|job| job());
         thread::Builder::new().name(name.into()).spawn(run_all)?;
         Ok(Worker { name, jobs })
     }
 
-    pub fn submit(&self, job: Box<dyn FnOnce() + Send>) {
+    pub(crate) fn submit(&self, job: Box<dyn FnOnce() + Send>) {
         if self.jobs.try_send(job).is_err() {
             tracing::warn!(
                 thread = self.name,

@@ -17,7 +17,7 @@ use crate::node::memory::Recency;
 use crate::script;
 
 /// What one script can reach.
-pub struct Calls<'a, 'd> {
+pub(crate) struct Calls<'a, 'd> {
     pub draft: &'a mut Draft<'d>,
     pub timer: &'a mut Timer,
     pub grants: Option<&'a Grants>,
@@ -34,10 +34,10 @@ pub struct Calls<'a, 'd> {
 
 /// The calls of each command during one run. They count only if it completes, because an aborted run may be repeated.
 #[derive(Debug, Default)]
-pub struct Tally(Vec<(&'static str, CallCounts)>);
+pub(crate) struct Tally(Vec<(&'static str, CallCounts)>);
 
 impl Tally {
-    pub fn publish(self, commands: &ClientCommands) {
+    pub(crate) fn publish(self, commands: &ClientCommands) {
         if let Some(table) = commands.table() {
             self.0
                 .into_iter()

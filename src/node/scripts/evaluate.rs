@@ -19,7 +19,7 @@ use crate::script::{self, Invocation, Outcome};
 
 /// What scripts use besides the state.
 #[derive(Clone, Debug, Default)]
-pub struct Services {
+pub(crate) struct Services {
     pub broker: Broker,
     pub commands: ClientCommands,
     pub cursors: Arc<Mutex<Cursors>>,
@@ -28,7 +28,7 @@ pub struct Services {
 }
 
 impl Services {
-    pub fn new(feeds: &Feeds) -> Services {
+    pub(crate) fn new(feeds: &Feeds) -> Services {
         Services {
             broker: feeds.broker().clone(),
             commands: feeds.commands().clone(),
@@ -38,7 +38,7 @@ impl Services {
     }
 
     /// Starts a slice that runs at this log time.
-    pub fn timer(&self, cx: &Context, time_ms: u64, host: &impl Host) -> Timer {
+    pub(crate) fn timer(&self, cx: &Context, time_ms: u64, host: &impl Host) -> Timer {
         let latest = self.latest_time.clone();
         let mut timer = Timer::new(time_ms, latest, host.stamp(), cx.options.apply_written_bytes);
         timer.allocation_bytes = cx.allocation_bytes();
@@ -46,7 +46,7 @@ impl Services {
     }
 
     /// The same for a script that reads this state without an entry. As for any read, only the log's time expires keys.
-    pub fn read_timer(&self, cx: &Context, store: &Store, time_ms: u64, host: &impl Host) -> Timer {
+    pub(crate) fn read_timer(&self, cx: &Context, store: &Store, time_ms: u64, host: &impl Host) -> Timer {
         self.timer(cx, time_ms, host)
             .at(store.time_before_expiry(time_ms))
     }
@@ -55,7 +55,7 @@ impl Services {
 /// Runs a write after the entries that `store` reflects. Fails with the limit that was exceeded.
 ///
 /// Afterwards the store is either unchanged, or one entry ahead and valid only if the resulting entry is appended.
-pub fn evaluate(
+pub(crate) fn evaluate(
     store: &mut Store,
     request: &Write,
     services: &Services,
@@ -110,7 +110,7 @@ fn run(
     Ok(evaluation)
 }
 
-pub enum Failure {
+pub(crate) enum Failure {
     /// The script did not start.
     Rejected(Error),
     /// The whole write is discarded.
@@ -230,13 +230,18 @@ impl<'a> Run<'a> {
     }
 }
 
-pub fn not_busy() -> Error {
+pub(crate) fn not_busy() -> Error {
     Error::custom("NOTBUSY No scripts in execution right now.")
 }
 
 /// [`evaluate`] for a test that has no replica.
 #[cfg(test)]
-pub fn effects_of(store: &Store, feeds: &Feeds, request: &Write, time_ms: u64) -> Result<Write, Error> {
+pub(crate) fn effects_of(
+    store: &Store,
+    feeds: &Feeds,
+    request: &Write,
+    time_ms: u64,
+) -> Result<Write, Error> {
     let timer = Timer::new(time_ms, Default::default(), Default::default(), 0);
     let evaluation = evaluate(
         &mut store.clone(),

@@ -18,13 +18,13 @@ pub(crate) fn script_reruns() -> u64 {
     RERUNS.load(Relaxed)
 }
 
-pub fn count_rerun() {
+pub(crate) fn count_rerun() {
     RERUNS.fetch_add(1, Relaxed);
 }
 
 /// Dropping it interrupts the script.
 #[derive(Debug)]
-pub struct Job<T> {
+pub(crate) struct Job<T> {
     started: Ticks,
     /// Starts the error at the deadline.
     timeout_prefix: &'static str,
@@ -42,7 +42,7 @@ pub struct Job<T> {
 
 impl<T: Send + 'static> Job<T> {
     /// Also returns the work for the thread, which ends with `finish`. That gets the states before and after the run.
-    pub fn new(
+    pub(crate) fn new(
         cx: &Context,
         store: Store,
         write: Arc<Write>,
@@ -82,12 +82,12 @@ impl<T: Send + 'static> Job<T> {
         (job, work)
     }
 
-    pub fn elapsed_ms(&self, cx: &Context) -> u64 {
+    pub(crate) fn elapsed_ms(&self, cx: &Context) -> u64 {
         cx.now.ticks.since(self.started)
     }
 
     /// Returns the script's result once it has finished, or an error once it has exceeded a limit.
-    pub fn poll(&mut self, cx: &Context) -> Option<Result<T, Error>> {
+    pub(crate) fn poll(&mut self, cx: &Context) -> Option<Result<T, Error>> {
         if let Some(result) = self.result.try_lock().ok().and_then(|mut result| result.take()) {
             return Some(result);
         }
@@ -150,7 +150,7 @@ fn time_limit_ms(cx: &Context) -> u64 {
     cx.execution_time_ms().unwrap_or(cx.timely_ms())
 }
 
-pub fn killed(write: &Write) -> Error {
+pub(crate) fn killed(write: &Write) -> Error {
     let is_function = write
         .mutation()
         .first_script()

@@ -11,7 +11,7 @@ use crate::kv::{
 };
 use crate::script;
 
-pub fn load(calls: &mut Calls<'_, '_>, code: Bytes, policy: LoadPolicy) -> Result<Reply, Failure> {
+pub(crate) fn load(calls: &mut Calls<'_, '_>, code: Bytes, policy: LoadPolicy) -> Result<Reply, Failure> {
     let name = script::library_name(&code).map_err(Failure::Rejected)?;
     if policy == LoadPolicy::Append && calls.draft.store().has_library(&name) {
         let text = format!("Library '{}' already exists", name.escape_ascii());
@@ -23,7 +23,11 @@ pub fn load(calls: &mut Calls<'_, '_>, code: Bytes, policy: LoadPolicy) -> Resul
     result.map(|()| Reply::Value(name))
 }
 
-pub fn restore(calls: &mut Calls<'_, '_>, payload: &[u8], policy: LoadPolicy) -> Result<Reply, Failure> {
+pub(crate) fn restore(
+    calls: &mut Calls<'_, '_>,
+    payload: &[u8],
+    policy: LoadPolicy,
+) -> Result<Reply, Failure> {
     // In a slice, decoding may fail only because the budget is small.
     let failure = if calls.timer.is_slice() {
         Failure::Aborted

@@ -24,7 +24,7 @@ use crate::raft::Ticks;
 const RECOVERY_SLICES: u64 = 10;
 
 #[derive(Debug, Default)]
-pub struct LocalScripts {
+pub(crate) struct LocalScripts {
     /// Both queues are bounded by `max_pending`, and sorted by deadline.
     new: VecDeque<ScriptRead>,
     slow: VecDeque<ScriptRead>,
@@ -36,18 +36,18 @@ pub struct LocalScripts {
 }
 
 impl LocalScripts {
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.new.len() + self.slow.len()
     }
 
     /// The replica polls for the worker's result, and for the end of a pause.
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         (self.len() > 0).then(|| cx.now.ticks.after(1))
     }
 
     /// Adds the scripts that are ready, and runs as many as fit in this iteration. Returns whether more can run.
     #[inline]
-    pub fn advance(
+    pub(crate) fn advance(
         &mut self,
         ready: &mut Vec<ScriptRead>,
         cx: &Context,
@@ -142,7 +142,7 @@ impl LocalScripts {
 
     /// Runs a script on this state at once. Returns its reply if it was quick, changed nothing, and read no key that is
     /// due at `due_ms`. A write without scripts, whose reply was lost, runs at the time of the state.
-    pub fn try_now(
+    pub(crate) fn try_now(
         &mut self,
         write: &Write,
         store: &Store,
@@ -168,7 +168,7 @@ impl LocalScripts {
     }
 
     /// The same on the applied state, unless the script is known to be slow or its reply exceeds the rate of replies.
-    pub fn try_held(
+    pub(crate) fn try_held(
         &mut self,
         write: &Write,
         due_ms: u64,
@@ -187,7 +187,7 @@ impl LocalScripts {
     }
 
     /// Interrupts the script on the worker. Returns whether there was one.
-    pub fn kill(&mut self, cx: &Context, host: &mut impl Host) -> bool {
+    pub(crate) fn kill(&mut self, cx: &Context, host: &mut impl Host) -> bool {
         let error = self
             .slow
             .front()
@@ -196,7 +196,7 @@ impl LocalScripts {
         error.is_some_and(|error| self.end_first_slow(Err(error), cx, host))
     }
 
-    pub fn stop(&mut self, error: &Reply) {
+    pub(crate) fn stop(&mut self, error: &Reply) {
         self.job = None;
         for script in self.new.drain(..).chain(self.slow.drain(..)) {
             script.local.reply(error.clone());

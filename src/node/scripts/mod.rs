@@ -25,13 +25,13 @@ mod speculation;
 mod timer;
 mod unlogged;
 
-pub use evaluate::Services;
+pub(crate) use evaluate::Services;
 pub(crate) use job::script_reruns;
-pub use local::LocalScripts;
+pub(crate) use local::LocalScripts;
 pub(crate) use report::Report;
-pub use scheduler::{Run, Scripts};
+pub(crate) use scheduler::{Run, Scripts};
 pub(crate) use server::{Request as ServerRequest, is_known_to_scripts};
-pub use unlogged::{Caller, Held, Unlogged};
+pub(crate) use unlogged::{Caller, Held, Unlogged};
 
 #[cfg(test)]
-pub use evaluate::effects_of;
+pub(crate) use evaluate::effects_of;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::kv::{Error, ScriptRequest, Sha, Store, err};
 use crate::script::{Callee, Flags};
 
-pub struct Program {
+pub(crate) struct Program {
     pub sha: Sha,
     pub source: Bytes,
     pub flags: Flags,
@@ -14,7 +14,7 @@ pub struct Program {
 }
 
 impl Program {
-    pub fn find(store: &Store, request: &ScriptRequest) -> Result<Program, Error> {
+    pub(crate) fn find(store: &Store, request: &ScriptRequest) -> Result<Program, Error> {
         if let Some(name) = &request.function {
             return Program::function(store, name).ok_or_else(|| err("Function not found"));
         }

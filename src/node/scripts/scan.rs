@@ -25,7 +25,7 @@ const SEARCH_KEYS_MAX: usize = 2 << 20;
 const POLL_STEPS: usize = 64 << 10;
 
 /// Returns the reply to one step. `Err` means that the script must end.
-pub fn scan(
+pub(crate) fn scan(
     view: &View,
     step: &ScanStep,
     cursors: &Mutex<Cursors>,

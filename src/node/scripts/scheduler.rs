@@ -21,7 +21,7 @@ use crate::raft::{EntryId, Index, Ticks};
 use crate::script;
 
 #[derive(Debug, Default)]
-pub struct Scripts {
+pub(crate) struct Scripts {
     /// The progress of the sequencer's first write.
     phase: Phase,
     /// The end of the log before the entry of a long script, until that entry is applied.
@@ -49,7 +49,7 @@ enum Phase {
 
 /// The result of a write's scripts.
 #[derive(Debug)]
-pub enum Run {
+pub(crate) enum Run {
     /// With the log time at which they ran.
     Evaluated(Evaluation, u64),
     /// The same for effects from the worker, which has made their entry and may have its result.
@@ -58,19 +58,19 @@ pub enum Run {
 
 impl Scripts {
     /// Drops the speculative state, which the next script builds again.
-    pub fn drop_speculation(&mut self, host: &mut impl Host) {
+    pub(crate) fn drop_speculation(&mut self, host: &mut impl Host) {
         self.speculation.discard(host);
     }
 
     /// The same, if it would have to apply the entry at this index.
-    pub fn drop_speculation_before(&mut self, index: Index, host: &mut impl Host) {
+    pub(crate) fn drop_speculation_before(&mut self, index: Index, host: &mut impl Host) {
         if self.speculation.is_before(index) {
             self.speculation.discard(host);
         }
     }
 
     /// Replaces the result that is kept for an entry in the log.
-    pub fn keep_prepared(&mut self, prepared: Option<(EntryId, Box<Prepared>)>, host: &mut impl Host) {
+    pub(crate) fn keep_prepared(&mut self, prepared: Option<(EntryId, Box<Prepared>)>, host: &mut impl Host) {
         if let Some((_, old)) = std::mem::replace(&mut self.prepared, prepared) {
             host.discard(old.into_parts().0.into());
         }
@@ -78,7 +78,7 @@ impl Scripts {
 
     /// The state after the next entry to apply and its reply, if the worker has left them.
     #[inline]
-    pub fn take_prepared(
+    pub(crate) fn take_prepared(
         &mut self,
         entry: EntryId,
         cx: &Context,
@@ -94,46 +94,51 @@ impl Scripts {
 
     /// Whether the entry of a long script has yet to be applied.
     #[inline]
-    pub fn has_long_entry(&self) -> bool {
+    pub(crate) fn has_long_entry(&self) -> bool {
         self.before_long_entry.is_some()
     }
 
     /// Whether a script takes longer to run or to commit than request timeouts allow for.
     #[inline]
-    pub fn stalls(&self, cx: &Context) -> bool {
+    pub(crate) fn stalls(&self, cx: &Context) -> bool {
         self.before_long_entry.is_some()
             || matches!(&self.phase, Phase::Running(job, _) if job.elapsed_ms(cx) >= cx.timely_ms())
     }
 
     /// Whether the current write has had its slice, and needs the worker.
-    pub fn has_started(&self) -> bool {
+    pub(crate) fn has_started(&self) -> bool {
         !matches!(self.phase, Phase::New)
     }
 
     /// Whether a new log entry would force the worker to start its script again.
     #[inline]
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         matches!(self.phase, Phase::Running(..))
     }
 
     /// Permits new entries, unless a script is running.
     #[inline]
-    pub fn open_log<'a>(&self, cx: &'a mut Context) -> Option<OpenLog<'a>> {
+    pub(crate) fn open_log<'a>(&self, cx: &'a mut Context) -> Option<OpenLog<'a>> {
         OpenLog::new(cx, self.is_running())
     }
 
     /// Whether the current write waits neither for the worker nor for a slow entry.
-    pub fn can_continue(&self, cx: &Context) -> bool {
+    pub(crate) fn can_continue(&self, cx: &Context) -> bool {
         !self.is_running() && !self.speculation.is_waiting(cx)
     }
 
     /// The replica polls for the worker's result, and for the end of a long entry.
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         (self.is_running() || self.has_long_entry()).then(|| cx.now.ticks.after(1))
     }
 
     /// The reply to a request that is about the `current` write, and must not wait for it.
-    pub fn control(&mut self, cx: &Context, request: &Write, current: Option<&Write>) -> Option<Reply> {
+    pub(crate) fn control(
+        &mut self,
+        cx: &Context,
+        request: &Write,
+        current: Option<&Write>,
+    ) -> Option<Reply> {
         match &self.phase {
             Phase::New if request.mutation().kills_script() => Some(Reply::Error(not_busy())),
             _ if request.mutation().kills_script() => {
@@ -150,17 +155,17 @@ impl Scripts {
     }
 
     /// Forgets the current write, and interrupts it if it is running.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.phase = Phase::New;
     }
 
     /// Discards the speculative state if it holds the effects of a script that did not get into the log.
-    pub fn discard_unlogged(&mut self, cx: &Context, host: &mut impl Host) {
+    pub(crate) fn discard_unlogged(&mut self, cx: &Context, host: &mut impl Host) {
         self.speculation.discard_if_ahead(cx, host);
     }
 
     /// The state after the last entry, or `None` if it is not built yet.
-    pub fn end_of_log<'a>(
+    pub(crate) fn end_of_log<'a>(
         &'a mut self,
         cx: &'a Context,
         services: &Services,
@@ -177,7 +182,12 @@ impl Scripts {
 
     /// Returns the state that a script would see, and the timer for [`Self::run_slice`] or [`Self::start_job`]. Returns
     /// `None` if that state is not built yet, or this iteration's slice is used.
-    pub fn prepare(&mut self, cx: &Context, services: &Services, host: &mut impl Host) -> Option<Timer> {
+    pub(crate) fn prepare(
+        &mut self,
+        cx: &Context,
+        services: &Services,
+        host: &mut impl Host,
+    ) -> Option<Timer> {
         if !self.usage.is_below(1) {
             return None;
         }
@@ -193,7 +203,7 @@ impl Scripts {
 
     /// Runs a write on the event loop. Returns `None` if it needs the worker. With `may_skip`, a script that is
     /// expected to need it is not tried.
-    pub fn run_slice(
+    pub(crate) fn run_slice(
         &mut self,
         cx: &Context,
         write: &Write,
@@ -223,7 +233,7 @@ impl Scripts {
         self.usage.add_slice();
     }
 
-    pub fn start_job<C>(
+    pub(crate) fn start_job<C>(
         &mut self,
         cx: &Context,
         proposal: &Proposal<C>,
@@ -253,7 +263,7 @@ impl Scripts {
     }
 
     /// The outcome of the current write, if the worker has finished it or a client has killed it.
-    pub fn poll(&mut self, cx: &Context, write: &Write) -> Option<Result<Run, Error>> {
+    pub(crate) fn poll(&mut self, cx: &Context, write: &Write) -> Option<Result<Run, Error>> {
         let (job, after) = match &mut self.phase {
             Phase::New | Phase::Slow => return None,
             Phase::Killed => return Some(Err(killed(write))),
@@ -278,7 +288,7 @@ impl Scripts {
 
     /// Renews the slice.
     #[inline]
-    pub fn end_iteration(&mut self, cx: &Context, host: &mut impl Host) {
+    pub(crate) fn end_iteration(&mut self, cx: &Context, host: &mut impl Host) {
         self.usage = Usage::default();
         self.speculation.discard_if_old(cx, host);
         self.before_long_entry.take_if(|before| {

@@ -145,7 +145,7 @@ const fn only(name: &'static str, subcommands: &'static [CommandSpec<Request>]) 
 }
 
 /// Looks up a command that a script may call.
-pub fn find(argv: &Argv) -> Option<&'static CommandSpec<Request>> {
+pub(crate) fn find(argv: &Argv) -> Option<&'static CommandSpec<Request>> {
     SPECS.iter().find(|spec| argv.is(0, spec.name))
 }
 
@@ -156,7 +156,7 @@ pub(crate) fn is_known_to_scripts(names: &Argv) -> bool {
 }
 
 /// The error for any other command. `known` is its declaration, if connections have one.
-pub fn rejection(known: Option<&CommandInfo>, argv: &Argv) -> Error {
+pub(crate) fn rejection(known: Option<&CommandInfo>, argv: &Argv) -> Error {
     match known {
         Some(spec) if spec.has(NO_SCRIPT) => not_allowed(),
         Some(spec) => unsupported(spec.name),
@@ -167,7 +167,7 @@ pub fn rejection(known: Option<&CommandInfo>, argv: &Argv) -> Error {
     }
 }
 
-pub fn not_allowed() -> Error {
+pub(crate) fn not_allowed() -> Error {
     err("This Redis command is not allowed from script")
 }
 
@@ -217,7 +217,7 @@ fn subscribers<A: From<Request>>(args: &Args<'_>, kind: TopicKind) -> Result<A, 
 
 /// The part of `INFO` that does not depend on the node, which the caller does not choose. A script sees the current
 /// data wherever it runs, so its role is always `master`.
-pub fn info(store: &Store, db: DbIndex, requested: &[String]) -> Reply {
+pub(crate) fn info(store: &Store, db: DbIndex, requested: &[String]) -> Reply {
     let version = env!("CARGO_PKG_VERSION");
     let sizes = store.database_sizes().into_iter();
     let keyspace = sizes.map(|size| {

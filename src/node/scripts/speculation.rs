@@ -18,7 +18,7 @@ const MAX_AGE_MS: u64 = 250;
 const MAX_LAG: u64 = 256;
 
 #[derive(Debug, Default)]
-pub struct Speculation {
+pub(crate) struct Speculation {
     store: Option<Store>,
     /// A leader never truncates its log, so the copy is valid for this whole term.
     term: Term,
@@ -31,7 +31,12 @@ pub struct Speculation {
 impl Speculation {
     /// Returns the state after the last entry, or `None` if the timer expired first or a slow entry is in the
     /// way. A later call then continues.
-    pub fn catch_up(&mut self, cx: &Context, timer: &mut Timer, host: &mut impl Host) -> Option<&mut Store> {
+    pub(crate) fn catch_up(
+        &mut self,
+        cx: &Context,
+        timer: &mut Timer,
+        host: &mut impl Host,
+    ) -> Option<&mut Store> {
         if self.is_waiting(cx) {
             return None;
         }
@@ -70,21 +75,21 @@ impl Speculation {
     }
 
     /// The state that [`Self::catch_up`] has just returned.
-    pub fn current(&mut self) -> Option<&mut Store> {
+    pub(crate) fn current(&mut self) -> Option<&mut Store> {
         self.store.as_mut()
     }
 
     /// Whether the node has to apply a slow entry first.
-    pub fn is_waiting(&self, cx: &Context) -> bool {
+    pub(crate) fn is_waiting(&self, cx: &Context) -> bool {
         self.term == cx.raft.term() && cx.store.applied() < self.awaited
     }
 
-    pub fn is_before(&self, index: Index) -> bool {
+    pub(crate) fn is_before(&self, index: Index) -> bool {
         self.store.as_ref().is_some_and(|store| store.applied() < index.0)
     }
 
     /// Discards the copy if it holds the effects of a script that did not get into the log.
-    pub fn discard_if_ahead(&mut self, cx: &Context, host: &mut impl Host) {
+    pub(crate) fn discard_if_ahead(&mut self, cx: &Context, host: &mut impl Host) {
         if self
             .store
             .as_ref()
@@ -95,13 +100,13 @@ impl Speculation {
     }
 
     #[inline]
-    pub fn discard_if_old(&mut self, cx: &Context, host: &mut impl Host) {
+    pub(crate) fn discard_if_old(&mut self, cx: &Context, host: &mut impl Host) {
         if self.store.is_some() && self.expires <= cx.now.ticks {
             self.discard(host);
         }
     }
 
-    pub fn discard(&mut self, host: &mut impl Host) {
+    pub(crate) fn discard(&mut self, host: &mut impl Host) {
         if let Some(store) = self.store.take() {
             host.discard(store.into());
         }

@@ -42,52 +42,52 @@ const LOAD_MICROS: u64 = 500_000;
 /// The latest reply to `TIME`, in log time. Rate limiters use the microseconds as unique members of a sorted set, so
 /// the replies of a leader strictly increase.
 #[derive(Clone, Debug, Default)]
-pub struct LatestTime(Arc<AtomicU64>);
+pub(crate) struct LatestTime(Arc<AtomicU64>);
 
 /// What the scheduler shares with a run on the worker thread.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub(crate) struct Progress {
     is_cancelled: AtomicBool,
     /// Incremented before and after each command.
     commands: AtomicU64,
 }
 
 impl Progress {
-    pub fn cancel(&self) {
+    pub(crate) fn cancel(&self) {
         self.is_cancelled.store(true, Relaxed);
     }
 
     /// Identifies the command that is running, if any.
-    pub fn command(&self) -> Option<u64> {
+    pub(crate) fn command(&self) -> Option<u64> {
         Some(self.commands.load(Relaxed)).filter(|count| count % 2 == 1)
     }
 }
 
 /// The time that one queue of scripts has taken in this iteration. Each queue has its own, so that none can starve.
 #[derive(Debug, Default)]
-pub struct Usage {
+pub(crate) struct Usage {
     micros: u64,
 }
 
 impl Usage {
     /// Whether it is less than this many slices.
-    pub fn is_below(&self, slices: u64) -> bool {
+    pub(crate) fn is_below(&self, slices: u64) -> bool {
         self.micros < slices * SLICE_MICROS
     }
 
-    pub fn add(&mut self, timer: &Timer) {
+    pub(crate) fn add(&mut self, timer: &Timer) {
         self.micros += timer.elapsed_micros();
     }
 
     /// Counts a whole slice, however short the run was.
-    pub fn add_slice(&mut self) {
+    pub(crate) fn add_slice(&mut self) {
         self.micros += SLICE_MICROS;
     }
 }
 
 /// Measures one run of a script.
 #[derive(Debug)]
-pub struct Timer {
+pub(crate) struct Timer {
     /// The log time of the script's entry.
     time_ms: u64,
     /// The log time at the start, for `TIME`.
@@ -118,7 +118,7 @@ pub struct Timer {
 }
 
 impl Timer {
-    pub fn new(time_ms: u64, latest: LatestTime, started: Stamp, slice_work: u64) -> Timer {
+    pub(crate) fn new(time_ms: u64, latest: LatestTime, started: Stamp, slice_work: u64) -> Timer {
         Timer {
             time_ms,
             clock_ms: time_ms,
@@ -139,19 +139,19 @@ impl Timer {
     }
 
     /// Runs the commands at another log time than the one that `TIME` reports.
-    pub fn at(self, time_ms: u64) -> Timer {
+    pub(crate) fn at(self, time_ms: u64) -> Timer {
         Timer { time_ms, ..self }
     }
 
     /// Lets the script run until it is cancelled.
-    pub fn until(self, progress: Arc<Progress>) -> Timer {
+    pub(crate) fn until(self, progress: Arc<Progress>) -> Timer {
         Timer {
             progress: Some(progress),
             ..self
         }
     }
 
-    pub fn time_ms(&self) -> u64 {
+    pub(crate) fn time_ms(&self) -> u64 {
         self.time_ms
     }
 
@@ -160,7 +160,7 @@ impl Timer {
     }
 
     /// Log time for `TIME`.
-    pub fn now_micros(&self) -> u64 {
+    pub(crate) fn now_micros(&self) -> u64 {
         let now = self
             .clock_ms
             .saturating_mul(1000)
@@ -171,20 +171,20 @@ impl Timer {
     }
 
     /// Whether any work of a slice has polled it.
-    pub fn was_polled(&self) -> bool {
+    pub(crate) fn was_polled(&self) -> bool {
         self.setup_micros.is_some()
     }
 
-    pub fn is_slice(&self) -> bool {
+    pub(crate) fn is_slice(&self) -> bool {
         self.progress.is_none()
     }
 
-    pub fn slice_work(&self) -> Option<u64> {
+    pub(crate) fn slice_work(&self) -> Option<u64> {
         self.is_slice().then_some(self.slice_work)
     }
 
     /// Runs a command, and lets the scheduler see that it does.
-    pub fn command<T>(&self, run: impl FnOnce() -> T) -> T {
+    pub(crate) fn command<T>(&self, run: impl FnOnce() -> T) -> T {
         let count = || {
             self.progress
                 .as_ref()
@@ -196,7 +196,7 @@ impl Timer {
         result
     }
 
-    pub fn budget(&self) -> Budget {
+    pub(crate) fn budget(&self) -> Budget {
         let fixed = Budget::default();
         if self.is_slice() {
             return Budget {
@@ -218,7 +218,7 @@ impl Timer {
     }
 
     /// See [`Host::set_preparing`](crate::script::Host::set_preparing).
-    pub fn set_preparing(&mut self, is_preparing: bool) {
+    pub(crate) fn set_preparing(&mut self, is_preparing: bool) {
         let now = self.elapsed_micros();
         self.setup_micros.get_or_insert(now);
         let since = std::mem::replace(&mut self.preparing_since, is_preparing.then_some(now));
@@ -227,7 +227,7 @@ impl Timer {
     }
 
     /// Starts or ends the limit of [`LOAD_MICROS`].
-    pub fn set_loading(&mut self, is_loading: bool) {
+    pub(crate) fn set_loading(&mut self, is_loading: bool) {
         self.loading_since = is_loading.then(thread_cpu_micros);
     }
 
@@ -253,7 +253,7 @@ impl Timer {
     }
 
     /// Fails if the run must end. No client sees an interruption: the scheduler repeats the run, or has replied.
-    pub fn poll(&mut self) -> Result<(), Error> {
+    pub(crate) fn poll(&mut self) -> Result<(), Error> {
         let must_end = match &self.progress {
             Some(progress) => progress.is_cancelled.load(Relaxed),
             None => self.has_used_slice(),

@@ -26,14 +26,14 @@ const HELD_MAX_BYTES: usize = VALUE_MAX_BYTES;
 
 /// Where a reply goes.
 #[derive(Debug)]
-pub enum Caller<C> {
+pub(crate) enum Caller<C> {
     /// This node, with the number of the attempt.
     Own(u64),
     Peer(C),
 }
 
 #[derive(Debug)]
-pub struct Held<C> {
+pub(crate) struct Held<C> {
     pub caller: Caller<C>,
     pub reply: Reply,
     /// The last entry that the script saw.
@@ -44,7 +44,7 @@ pub struct Held<C> {
 }
 
 #[derive(Debug)]
-pub struct Unlogged<C> {
+pub(crate) struct Unlogged<C> {
     /// Both are in the order of arrival. They are separate so that a peer does not wait for this node's rounds.
     own: VecDeque<Held<C>>,
     forwarded: VecDeque<Held<C>>,
@@ -52,7 +52,7 @@ pub struct Unlogged<C> {
 }
 
 impl<C> Unlogged<C> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Unlogged {
             own: VecDeque::new(),
             forwarded: VecDeque::new(),
@@ -60,20 +60,20 @@ impl<C> Unlogged<C> {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.own.len() + self.forwarded.len()
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         let firsts = self.own.front().into_iter().chain(self.forwarded.front());
         firsts.map(|first| first.deadline).min()
     }
 
-    pub fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.bytes < HELD_MAX_BYTES
     }
 
-    pub fn push(&mut self, held: Held<C>) {
+    pub(crate) fn push(&mut self, held: Held<C>) {
         self.bytes += held.reply.memory_bytes();
         match held.caller {
             Caller::Own(_) => self.own.push_back(held),
@@ -83,13 +83,13 @@ impl<C> Unlogged<C> {
 
     /// Removes the first reply if this committed entry confirms it.
     #[inline]
-    pub fn pop_before(&mut self, committed: EntryId) -> Option<Held<C>> {
+    pub(crate) fn pop_before(&mut self, committed: EntryId) -> Option<Held<C>> {
         self.pop_if(|first| first.after.index < committed.index && first.after.term == committed.term)
     }
 
     /// Removes the first reply if it may be sent, now that the tickets up to `confirmed` are confirmed.
     #[inline]
-    pub fn pop_confirmed(&mut self, cx: &Context, confirmed: u64) -> Option<Held<C>> {
+    pub(crate) fn pop_confirmed(&mut self, cx: &Context, confirmed: u64) -> Option<Held<C>> {
         self.pop_if(|first| {
             let is_committed = first.after.index.0 <= cx.store.applied();
             first.is_of_this_leader(cx) && is_committed && first.ticket <= confirmed
@@ -98,7 +98,7 @@ impl<C> Unlogged<C> {
 
     /// Removes the first reply if it will not be confirmed, or not by `until`.
     #[inline]
-    pub fn pop_failed(&mut self, cx: &Context, until: Ticks) -> Option<Held<C>> {
+    pub(crate) fn pop_failed(&mut self, cx: &Context, until: Ticks) -> Option<Held<C>> {
         self.pop_if(|first| !first.is_of_this_leader(cx) || first.deadline <= until)
     }
 

@@ -12,7 +12,7 @@ use crate::node::scripts::Run;
 use crate::wire::member::WriteDelay;
 
 #[derive(Debug, Default)]
-pub struct Checks {
+pub(crate) struct Checks {
     pub renames: Renames,
     pub watches: Watches,
     /// Of the scripts that change nothing, whose replies the pacing of the log does not see.
@@ -21,7 +21,7 @@ pub struct Checks {
 
 impl Checks {
     #[inline]
-    pub fn decide<C>(
+    pub(crate) fn decide<C>(
         &mut self,
         first: &Candidate<C>,
         parts: &mut Parts,

@@ -23,7 +23,7 @@ const REPORTED_MS: u64 = 10_000;
 const ROUND_TRIP_ONE_IN: u64 = 80;
 
 /// When a write that still waits is rejected. At its deadline, a follower would have replied `UNKNOWNRESULT` already.
-pub fn last_chance(cx: &Context, deadline: Ticks) -> Ticks {
+pub(crate) fn last_chance(cx: &Context, deadline: Ticks) -> Ticks {
     Ticks(
         deadline
             .0
@@ -33,16 +33,16 @@ pub fn last_chance(cx: &Context, deadline: Ticks) -> Ticks {
 
 /// For how many milliseconds each reason has held the queue since the node started.
 #[derive(Clone, Debug, Default)]
-pub struct Totals([u64; WriteDelay::ALL.len()]);
+pub(crate) struct Totals([u64; WriteDelay::ALL.len()]);
 
 impl Totals {
-    pub fn of(&self, reason: WriteDelay) -> u64 {
+    pub(crate) fn of(&self, reason: WriteDelay) -> u64 {
         self.0.get(reason.index()).copied().unwrap_or(0)
     }
 }
 
 #[derive(Debug)]
-pub struct Holds {
+pub(crate) struct Holds {
     /// What holds the queue, or has held it last.
     reason: WriteDelay,
     totals: Totals,
@@ -67,21 +67,21 @@ impl Default for Holds {
 
 impl Holds {
     #[inline]
-    pub fn reason(&self) -> WriteDelay {
+    pub(crate) fn reason(&self) -> WriteDelay {
         self.reason
     }
 
     #[inline]
-    pub fn totals(&self) -> &Totals {
+    pub(crate) fn totals(&self) -> &Totals {
         &self.totals
     }
 
-    pub fn recent(&self, cx: &Context) -> Option<WriteDelay> {
+    pub(crate) fn recent(&self, cx: &Context) -> Option<WriteDelay> {
         let (reason, at) = self.noticed?;
         (cx.now.ticks.since(at) < REPORTED_MS).then_some(reason)
     }
 
-    pub fn begin(&mut self, cx: &Context, reason: WriteDelay) {
+    pub(crate) fn begin(&mut self, cx: &Context, reason: WriteDelay) {
         self.counted_at = cx.now.ticks;
         self.reason = match reason {
             // These end with a commit, so slow disks must not use up their bounds.
@@ -93,7 +93,7 @@ impl Holds {
     }
 
     /// Brings the totals up to date. `arrival` is that of the first write, if any write has been waiting.
-    pub fn count(&mut self, cx: &Context, arrival: Option<&Totals>) {
+    pub(crate) fn count(&mut self, cx: &Context, arrival: Option<&Totals>) {
         let now = cx.now.ticks;
         let elapsed_ms = now
             .since(std::mem::replace(&mut self.counted_at, now))
@@ -108,7 +108,7 @@ impl Holds {
     }
 
     /// Adds a wait in a connection that has just ended, as far as no other wait covers it.
-    pub fn count_paced(&mut self, now: Ticks, reason: WriteDelay, ms: u64) {
+    pub(crate) fn count_paced(&mut self, now: Ticks, reason: WriteDelay, ms: u64) {
         if let Some(total) = self.totals.0.get_mut(reason.index()) {
             *total += ms.min(now.since(std::mem::replace(&mut self.waited_until, now)));
         }
@@ -118,7 +118,7 @@ impl Holds {
     }
 
     #[inline]
-    pub fn candidate<'a, C>(
+    pub(crate) fn candidate<'a, C>(
         &'a self,
         proposal: &'a Proposal<C>,
         arrival: &'a Totals,
@@ -134,7 +134,7 @@ impl Holds {
 }
 
 /// The write that is next for the log, and how long it has waited.
-pub struct Candidate<'a, C> {
+pub(crate) struct Candidate<'a, C> {
     pub proposal: &'a Proposal<C>,
     /// Whether no write waits behind it.
     pub is_alone: bool,
@@ -143,12 +143,12 @@ pub struct Candidate<'a, C> {
 }
 
 impl<C> Candidate<'_, C> {
-    pub fn waited_ms(&self, reason: WriteDelay) -> u64 {
+    pub(crate) fn waited_ms(&self, reason: WriteDelay) -> u64 {
         self.totals.of(reason) - self.arrival.of(reason)
     }
 
     /// Whether it is within the bound of this reason.
-    pub fn may_wait(&self, cx: &Context, reason: WriteDelay) -> bool {
+    pub(crate) fn may_wait(&self, cx: &Context, reason: WriteDelay) -> bool {
         let (proposal, timeout_ms) = (self.proposal, cx.options.request_timeout_ms);
         let bound_ms = match reason {
             WriteDelay::Eviction => proposal
@@ -163,7 +163,7 @@ impl<C> Candidate<'_, C> {
 
     /// Fails with the reason if it applies, and its bound permits.
     #[inline]
-    pub fn wait_if(&self, cx: &Context, reason: WriteDelay, applies: bool) -> Result<(), WriteDelay> {
+    pub(crate) fn wait_if(&self, cx: &Context, reason: WriteDelay, applies: bool) -> Result<(), WriteDelay> {
         match applies && self.may_wait(cx, reason) {
             true => Err(reason),
             false => Ok(()),

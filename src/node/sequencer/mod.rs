@@ -31,7 +31,7 @@ use hold::{Holds, Totals, last_chance};
 
 /// The writes that have reached the leader and are not in its log yet.
 #[derive(Debug)]
-pub struct Sequencer<C> {
+pub(crate) struct Sequencer<C> {
     queue: ParkedWrites<Queued<C>>,
     holds: Holds,
     checks: Checks,
@@ -51,7 +51,7 @@ impl<C> AsRef<Write> for Queued<C> {
 }
 
 /// What the replica lends to the sequencer.
-pub struct Parts<'a> {
+pub(crate) struct Parts<'a> {
     pub cx: &'a Context,
     pub admission: &'a mut Admission,
     pub feeds: &'a Feeds,
@@ -61,7 +61,7 @@ pub struct Parts<'a> {
 
 /// What the leader must do with a write, before anything else changes the log.
 #[derive(Debug)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// It has no script.
     Append,
     /// The result of its scripts takes its place.
@@ -71,7 +71,7 @@ pub enum Decision {
 }
 
 impl<C> Sequencer<C> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Sequencer {
             queue: ParkedWrites::new(),
             holds: Holds::default(),
@@ -80,46 +80,46 @@ impl<C> Sequencer<C> {
     }
 
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
 
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
     /// The size of the writes in the queue.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.queue.bytes()
     }
 
     /// The arrival of the first write.
     #[inline]
-    pub fn held_since(&self) -> Option<Ticks> {
+    pub(crate) fn held_since(&self) -> Option<Ticks> {
         self.queue.front().map(|first| first.proposal.received_at)
     }
 
     /// Why writes have recently waited.
-    pub fn delay(&self, cx: &Context) -> Option<WriteDelay> {
+    pub(crate) fn delay(&self, cx: &Context) -> Option<WriteDelay> {
         self.holds.recent(cx)
     }
 
     /// Counts the large writes that have waited for the log's rate before they reached the queue.
     #[inline]
-    pub fn count_paced(&mut self, cx: &Context, reason: WriteDelay) {
+    pub(crate) fn count_paced(&mut self, cx: &Context, reason: WriteDelay) {
         if let Some(ms) = cx.memory.ledger().take_paced_ms() {
             self.holds.count_paced(cx.now.ticks, reason, ms);
         }
     }
 
     /// For how many milliseconds each reason has held the queue, by its label.
-    pub fn delay_totals(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn delay_totals(&self) -> Vec<(&'static str, u64)> {
         Vec::from(WriteDelay::ALL.map(|reason| (reason.label(), self.holds.totals().of(reason))))
     }
 
     /// Checks the absent keys of a new transaction that no write precedes, so that it need not join the queue.
-    pub fn check_new_watches(&mut self, cx: &Context, feeds: &Feeds, proposal: &mut Proposal<C>) {
+    pub(crate) fn check_new_watches(&mut self, cx: &Context, feeds: &Feeds, proposal: &mut Proposal<C>) {
         if self.queue.is_empty() {
             self.checks.watches.try_check(cx, feeds, &mut proposal.write);
         }
@@ -127,7 +127,7 @@ impl<C> Sequencer<C> {
 
     /// Decides on a new write at once if it can. Otherwise the caller must [`push`](Self::push) it.
     #[inline]
-    pub fn try_new(
+    pub(crate) fn try_new(
         &mut self,
         proposal: &Proposal<C>,
         parts: &mut Parts,
@@ -148,7 +148,7 @@ impl<C> Sequencer<C> {
         result.map_err(|reason| self.holds.begin(parts.cx, reason)).ok()
     }
 
-    pub fn push(&mut self, mut proposal: Proposal<C>, parts: &Parts) {
+    pub(crate) fn push(&mut self, mut proposal: Proposal<C>, parts: &Parts) {
         let cx = parts.cx;
         if cx.is_stalled() || parts.scripts.has_started() && !self.queue.is_empty() {
             // It may have inherited the deadline of a large write, long before which its client would resend it.
@@ -160,7 +160,11 @@ impl<C> Sequencer<C> {
     }
 
     /// Removes the first write if it is ready, or else a write that has timed out.
-    pub fn next(&mut self, parts: &mut Parts, host: &mut impl Host) -> Option<(Proposal<C>, Decision)> {
+    pub(crate) fn next(
+        &mut self,
+        parts: &mut Parts,
+        host: &mut impl Host,
+    ) -> Option<(Proposal<C>, Decision)> {
         let cx = parts.cx;
         self.count_wait(cx);
         let write = &mut self.queue.front_mut()?.proposal.write;
@@ -182,7 +186,7 @@ impl<C> Sequencer<C> {
     }
 
     /// Removes the first write, and interrupts its script.
-    pub fn pop(&mut self, scripts: &mut Scripts) -> Option<Proposal<C>> {
+    pub(crate) fn pop(&mut self, scripts: &mut Scripts) -> Option<Proposal<C>> {
         scripts.reset();
         self.queue.pop_front().map(|first| first.proposal)
     }
@@ -215,13 +219,13 @@ impl<C> Sequencer<C> {
     }
 
     #[inline]
-    pub fn on_appended(&mut self, cx: &Context, entry: EntryId, write: &Write) {
+    pub(crate) fn on_appended(&mut self, cx: &Context, entry: EntryId, write: &Write) {
         self.checks.renames.record(cx, entry, write);
     }
 
     /// The first write, if it would still wait for an eviction.
     #[inline]
-    pub fn first_to_evict_for(&mut self, cx: &Context) -> Option<&mut Proposal<C>> {
+    pub(crate) fn first_to_evict_for(&mut self, cx: &Context) -> Option<&mut Proposal<C>> {
         let Queued { proposal, arrival } = self.queue.front_mut()?;
         let may_wait = self
             .holds
@@ -232,7 +236,7 @@ impl<C> Sequencer<C> {
 
     /// Whether the first write needs only the next iteration's slice.
     #[inline]
-    pub fn awaits_slice(&self, cx: &Context, scripts: &Scripts) -> bool {
+    pub(crate) fn awaits_slice(&self, cx: &Context, scripts: &Scripts) -> bool {
         !self.queue.is_empty()
             && matches!(self.holds.reason(), WriteDelay::Script | WriteDelay::Speculation)
             && scripts.can_continue(cx)
@@ -240,7 +244,7 @@ impl<C> Sequencer<C> {
 
     /// Only a pause has a known end. The replica polls for the others.
     #[inline]
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let (first, soon) = (self.queue.front()?, cx.now.ticks.after(1));
         Some(match self.holds.reason() {
             WriteDelay::Memory | WriteDelay::Snapshot | WriteDelay::CatchUp | WriteDelay::Log

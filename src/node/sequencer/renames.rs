@@ -13,14 +13,14 @@ const LARGE_BYTES: u64 = EXECUTION_MIN_BYTES as u64 / 4;
 
 /// The proposed writes with `RENAME`, `MOVE` or `SWAPDB`, since the last time at which all were applied.
 #[derive(Debug, Default)]
-pub struct Renames {
+pub(crate) struct Renames {
     last: EntryId,
     bytes: u64,
 }
 
 impl Renames {
     #[inline]
-    pub fn record(&mut self, cx: &Context, entry: EntryId, write: &Write) {
+    pub(crate) fn record(&mut self, cx: &Context, entry: EntryId, write: &Write) {
         if matches!(write.mutation(), Mutation::Set(_)) {
             return;
         }
@@ -33,7 +33,7 @@ impl Renames {
     /// Whether the write has to wait for its estimate. The entries of an earlier leader may have renamed anything.
     /// A script sees the entries in flight.
     #[inline]
-    pub fn hide_size(&self, cx: &Context, write: &Write) -> bool {
+    pub(crate) fn hide_size(&self, cx: &Context, write: &Write) -> bool {
         let may_not_fit = |bytes| !cx.has_applied_in_term() || bytes < write.db(&cx.store).most_copied();
         (self.bytes_in_flight(cx) >= LARGE_BYTES || !cx.has_applied_in_term())
             && cx.allocation_bytes().is_some_and(may_not_fit)

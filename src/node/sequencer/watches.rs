@@ -18,7 +18,7 @@ use crate::raft::Ticks;
 const EVENTS_PER_MS: u64 = 16 << 10;
 
 #[derive(Debug, Default)]
-pub struct Watches {
+pub(crate) struct Watches {
     searched_at: Ticks,
     /// The events that were searched at that time.
     events: u64,
@@ -26,7 +26,7 @@ pub struct Watches {
 
 impl Watches {
     /// Checks the write if it needs that, and if the leader can do so now.
-    pub fn try_check(&mut self, cx: &Context, feeds: &Feeds, write: &mut Arc<Write>) {
+    pub(crate) fn try_check(&mut self, cx: &Context, feeds: &Feeds, write: &mut Arc<Write>) {
         if std::mem::replace(&mut self.searched_at, cx.now.ticks) != cx.now.ticks {
             self.events = 0;
         }

@@ -50,13 +50,13 @@ const WORK_PER_STATE_BYTE: u64 = 128;
 
 /// The work of entries that triggers a snapshot, in the unit of [`written_bytes`](crate::kv::Store::written_bytes).
 #[inline]
-pub fn work_interval(cx: &Context) -> u64 {
+pub(crate) fn work_interval(cx: &Context) -> u64 {
     let least = cx.options.apply_written_bytes.saturating_mul(WORK_MIN_SLICES);
     least.max(cx.store.bytes().saturating_mul(WORK_PER_STATE_BYTE))
 }
 
 /// The log growth that triggers a snapshot.
-pub fn snapshot_interval(cx: &Context, free_bytes: u64) -> u64 {
+pub(crate) fn snapshot_interval(cx: &Context, free_bytes: u64) -> u64 {
     let (least, state_bytes) = (cx.options.snapshot_log_bytes, cx.store.bytes());
     if state_bytes <= least || cx.options.fixed_snapshot_interval {
         return least;
@@ -78,7 +78,7 @@ fn padded_log_bytes(cx: &Context) -> u64 {
 
 /// Whether a snapshot costs little beside the log that it would replace.
 #[inline]
-pub fn outweighs_state(cx: &Context) -> bool {
+pub(crate) fn outweighs_state(cx: &Context) -> bool {
     let least = cx.store.bytes().saturating_mul(OUTWEIGHING_TIMES);
     cx.options.scales_log && padded_log_bytes(cx) > least.max(OUTWEIGHING_MIN_BYTES)
 }
@@ -86,7 +86,7 @@ pub fn outweighs_state(cx: &Context) -> bool {
 /// Whether the log since the last snapshot may have taken half of the space that it can have. It must leave the
 /// reserve and space for a snapshot. If that no longer fits, taking it early would only enter the reserve sooner.
 #[inline]
-pub fn crowds_disk(cx: &Context, free_bytes: u64) -> bool {
+pub(crate) fn crowds_disk(cx: &Context, free_bytes: u64) -> bool {
     let left = free_bytes.checked_sub(cx.options.min_free_space_bytes.saturating_add(cx.store.bytes()));
     left.is_some_and(|left| padded_log_bytes(cx) > left)
 }
@@ -128,7 +128,7 @@ fn memory_rate(cx: &Context, appended: u64, is_writing_snapshot: bool) -> Option
 
 /// Keeps Raft's log limit above the snapshot interval, and slows writers down before they reach it.
 #[derive(Debug, Default)]
-pub struct LogBudget {
+pub(crate) struct LogBudget {
     /// What is added to the configured limit.
     extra_bytes: u64,
     /// The size of the log at the last update.
@@ -141,7 +141,7 @@ pub struct LogBudget {
 
 impl LogBudget {
     /// A recovered log was sized for a state that has yet to be rebuilt from it, and must not count as full.
-    pub fn new(cx: &Context) -> LogBudget {
+    pub(crate) fn new(cx: &Context) -> LogBudget {
         let used_bytes = cx.raft.retained_log_bytes();
         LogBudget {
             extra_bytes: used_bytes.saturating_sub(cx.raft.log_limit() / 2),
@@ -151,7 +151,7 @@ impl LogBudget {
         }
     }
 
-    pub fn update(&mut self, cx: &mut Context, interval: u64, is_writing_snapshot: bool) {
+    pub(crate) fn update(&mut self, cx: &mut Context, interval: u64, is_writing_snapshot: bool) {
         let used_bytes = cx.raft.retained_log_bytes();
         let appended = used_bytes.saturating_sub(std::mem::replace(&mut self.used_bytes, used_bytes));
         let wanted = (interval - cx.options.snapshot_log_bytes) / 2 * 3;
@@ -186,7 +186,7 @@ impl LogBudget {
         cx.memory.ledger().set_log_ahead_ms(ahead_ms);
     }
 
-    pub fn pause(&self) -> Option<(Ticks, WriteDelay)> {
+    pub(crate) fn pause(&self) -> Option<(Ticks, WriteDelay)> {
         self.cause.map(|cause| {
             (
                 Ticks(self.paid_at_us.saturating_sub(self.burst_us()) / 1000),

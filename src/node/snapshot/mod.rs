@@ -16,9 +16,10 @@ mod skip;
 mod stream;
 mod upload;
 
-pub use policy::{Compaction, Conditions, Summary};
-pub use skip::Skip;
+pub(crate) use policy::{Compaction, Conditions, Summary};
+pub(crate) use skip::Skip;
 pub(crate) use skip::{has_skipped, index_at, seed_state};
 pub(super) use stream::Unloaded;
-pub use stream::{Filled, Incoming, Outgoing, SnapshotError, Stored, read_snapshot, write_snapshot};
+pub use stream::{Filled, Incoming, Outgoing, Stored, write_snapshot};
+pub(crate) use stream::{SnapshotError, read_snapshot};
 pub(super) use upload::Upload;

@@ -46,7 +46,7 @@ const SMALL_STATE_BYTES: u64 = 256 << 10;
 
 /// What the policy needs to know about the rest of the node.
 #[derive(Clone, Copy, Debug)]
-pub struct Conditions {
+pub(crate) struct Conditions {
     pub is_low_on_space: bool,
     pub free_bytes: u64,
     pub is_diverged: bool,
@@ -54,14 +54,14 @@ pub struct Conditions {
 
 /// What the policy needs to know about the snapshot that was loaded at startup.
 #[derive(Clone, Copy, Debug)]
-pub struct Summary {
+pub(crate) struct Summary {
     time_ms: u64,
     work: u64,
     state_bytes: u64,
 }
 
 impl Summary {
-    pub fn of(store: &Store) -> Summary {
+    pub(crate) fn of(store: &Store) -> Summary {
         Summary {
             time_ms: store.unix_ms(store.time_ms()),
             work: store.written_bytes(),
@@ -72,7 +72,7 @@ impl Summary {
 
 /// The snapshots of a node.
 #[derive(Debug, Default)]
-pub struct Compaction {
+pub(crate) struct Compaction {
     /// The snapshot that is being written or registered.
     in_flight: Option<InFlight>,
     /// The log in memory is to be dropped up to here, once it is written and no follower needs it.
@@ -124,12 +124,12 @@ struct Waiting {
 
 impl Compaction {
     /// The state must be that of the newest snapshot, or empty without one.
-    pub fn new(cx: &Context) -> Compaction {
+    pub(crate) fn new(cx: &Context) -> Compaction {
         Compaction::after(cx, Summary::of(&cx.store))
     }
 
     /// For a state that may be ahead of the newest snapshot.
-    pub fn after(cx: &Context, snapshot: Summary) -> Compaction {
+    pub(crate) fn after(cx: &Context, snapshot: Summary) -> Compaction {
         Compaction {
             budget: LogBudget::new(cx),
             written_ms: snapshot.time_ms,
@@ -140,16 +140,16 @@ impl Compaction {
     }
 
     /// When the newest snapshot was written, in milliseconds since 1970-01-01 UTC; 0 without one.
-    pub fn written_ms(&self) -> u64 {
+    pub(crate) fn written_ms(&self) -> u64 {
         self.written_ms
     }
 
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
     /// Why there is no newer snapshot, where the last one failed.
-    pub fn failure(&self) -> Option<&str> {
+    pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
@@ -179,13 +179,13 @@ impl Compaction {
         }
     }
 
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         let text = "the node is shutting down before the snapshot was written";
         self.reply_all(&Reply::error(Code::TryAgain, text));
     }
 
     /// RAFT SNAPSHOT: a snapshot of at least what is applied here now.
-    pub fn request(&mut self, cx: &Context, local: Local) {
+    pub(crate) fn request(&mut self, cx: &Context, local: Local) {
         let upto = Index(cx.store.applied());
         if upto == Index(0) {
             let text = "this node has no state yet: it is waiting for a majority to confirm what is committed; \
@@ -251,7 +251,7 @@ impl Compaction {
     }
 
     /// Forgets the last failure. If a snapshot is still due, the next attempt shows whether it fits.
-    pub fn on_space_recovered(&mut self, cx: &Context, node: Conditions) {
+    pub(crate) fn on_space_recovered(&mut self, cx: &Context, node: Conditions) {
         if !self.is_due(cx, node) {
             self.failure = None;
         }
@@ -259,7 +259,7 @@ impl Compaction {
 
     /// A follower that is low on space may have none for the entries that precede a large delete. The leader sends it a
     /// new snapshot instead, if that is much smaller.
-    pub fn shortcut_backlogs(&mut self, cx: &Context) {
+    pub(crate) fn shortcut_backlogs(&mut self, cx: &Context) {
         let is_low = |id: NodeId| cx.peers.report(id).is_some_and(|report| report.low_on_space);
         if cx.now.ticks < self.skip_not_before || !cx.member_reports().any(|(id, _)| is_low(id)) {
             return;
@@ -304,7 +304,7 @@ impl Compaction {
         cx.store.bytes() < self.failed_state_bytes / 4 * 3
     }
 
-    pub fn deadline(&self, cx: &Context, node: Conditions) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context, node: Conditions) -> Option<Ticks> {
         let is_late = self.in_flight.is_none() && self.not_before > cx.now.ticks;
         let retry = (is_late && self.is_due(cx, node)).then_some(self.not_before);
         let waiting = self.waiting.iter().map(|waiting| waiting.deadline);
@@ -313,16 +313,16 @@ impl Compaction {
     }
 
     /// The time until which writes have to wait, so that neither the log nor the memory fills up, and the cause.
-    pub fn pause(&self) -> Option<(Ticks, WriteDelay)> {
+    pub(crate) fn pause(&self) -> Option<(Ticks, WriteDelay)> {
         self.budget.pause()
     }
 
-    pub fn is_writing(&self) -> bool {
+    pub(crate) fn is_writing(&self) -> bool {
         self.in_flight.is_some()
     }
 
     /// Starts a snapshot if one is needed, and truncates the log. Returns whether there is more to do.
-    pub fn advance(
+    pub(crate) fn advance(
         &mut self,
         cx: &mut Context,
         node: Conditions,
@@ -433,7 +433,7 @@ impl Compaction {
         is_dropped
     }
 
-    pub fn on_written(
+    pub(crate) fn on_written(
         &mut self,
         cx: &Context,
         header: &SnapshotHeader,
@@ -467,7 +467,7 @@ impl Compaction {
         }
     }
 
-    pub fn on_failed(&mut self, reason: String, host: &mut impl Host) {
+    pub(crate) fn on_failed(&mut self, reason: String, host: &mut impl Host) {
         // The disk may be full.
         host.release_spares();
         self.failure = Some(reason);
@@ -482,7 +482,13 @@ impl Compaction {
             .restart_outdated_transfers(|id| new_bytes < if is_low(id) { old_bytes } else { old_bytes / 2 });
     }
 
-    pub fn on_adopted(&mut self, cx: &mut Context, node: Conditions, last: EntryId, host: &mut impl Host) {
+    pub(crate) fn on_adopted(
+        &mut self,
+        cx: &mut Context,
+        node: Conditions,
+        last: EntryId,
+        host: &mut impl Host,
+    ) {
         if node.is_low_on_space {
             // The spares include the segments that compaction has just freed.
             host.release_spares();
@@ -506,7 +512,7 @@ impl Compaction {
     }
 
     /// The leader's snapshot has replaced the state.
-    pub fn on_replaced(&mut self, cx: &Context, last: EntryId) {
+    pub(crate) fn on_replaced(&mut self, cx: &Context, last: EntryId) {
         self.truncation = None;
         self.state_bytes = cx.store.bytes();
         // The new store has a count of its own.

@@ -56,7 +56,7 @@ fn first_index(store: &Store) -> u64 {
 
 /// The snapshot at the new index, until it is durable.
 #[derive(Debug)]
-pub struct Skip {
+pub(crate) struct Skip {
     /// The entry with the cluster's id.
     from: Index,
     header: SnapshotHeader,
@@ -67,7 +67,7 @@ pub struct Skip {
 
 impl Skip {
     /// Starts from the entry that was just applied, and stops the delivery of later ones.
-    pub fn begin(cx: &mut Context, host: &mut impl Host) -> Option<Skip> {
+    pub(crate) fn begin(cx: &mut Context, host: &mut impl Host) -> Option<Skip> {
         let (from, to) = (Index(cx.store.applied()), first_index(&cx.store));
         let mut header = cx.raft.snapshot_header(from)?;
         header.last.index = Index(to);
@@ -87,16 +87,16 @@ impl Skip {
         })
     }
 
-    pub fn is_writing(&self, header: &SnapshotHeader) -> bool {
+    pub(crate) fn is_writing(&self, header: &SnapshotHeader) -> bool {
         self.retry_at.is_none() && self.header.last == header.last
     }
 
-    pub fn on_failed(&mut self, cx: &Context) {
+    pub(crate) fn on_failed(&mut self, cx: &Context) {
         self.retry_at = Some(cx.now.ticks.after(RETRY_MS));
     }
 
     /// Repeats a failed write when that is due. Returns `false` if the leader's snapshot has made it unnecessary.
-    pub fn retry(&mut self, cx: &Context, host: &mut impl Host) -> bool {
+    pub(crate) fn retry(&mut self, cx: &Context, host: &mut impl Host) -> bool {
         if cx.founding.is_done() {
             return self.retry_at.is_none();
         }
@@ -111,7 +111,7 @@ impl Skip {
     }
 
     /// Returns the snapshot, which the caller must install at once.
-    pub fn finish(self, cx: &mut Context, committed: Committed) -> Received {
+    pub(crate) fn finish(self, cx: &mut Context, committed: Committed) -> Received {
         if !cx.founding.is_done() {
             cx.raft.end_log_at(self.from);
         }

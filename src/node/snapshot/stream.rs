@@ -66,7 +66,7 @@ pub fn write_snapshot<F: Fs>(
 ///
 /// # Errors
 /// Any [`SnapshotError`] except `Stopped`.
-pub fn read_snapshot<F: Fs>(mut reader: SnapshotReader<F>) -> Result<Store, SnapshotError> {
+pub(crate) fn read_snapshot<F: Fs>(mut reader: SnapshotReader<F>) -> Result<Store, SnapshotError> {
     let mut restore = Restore::new();
     while let Some(chunk) = reader.next_chunk()? {
         restore.push(chunk)?;

@@ -14,7 +14,7 @@ use crate::node::api::SplitStep;
 use crate::node::context::{Host, Local};
 
 #[derive(Debug)]
-pub struct Upload {
+pub(crate) struct Upload {
     pub id: u64,
     slots: SlotRange,
     /// The most memory that the state may take.
@@ -37,7 +37,7 @@ fn out_of_order() -> Error {
 }
 
 impl Upload {
-    pub fn new(id: u64, slots: SlotRange, capacity_bytes: Option<u64>) -> Upload {
+    pub(crate) fn new(id: u64, slots: SlotRange, capacity_bytes: Option<u64>) -> Upload {
         Upload {
             id,
             slots,
@@ -46,7 +46,7 @@ impl Upload {
         }
     }
 
-    pub fn push(&self, chunk: Bytes, local: Local, host: &mut impl Host) {
+    pub(crate) fn push(&self, chunk: Bytes, local: Local, host: &mut impl Host) {
         let (slots, capacity_bytes) = (self.slots, self.capacity_bytes.unwrap_or(u64::MAX));
         let step = move |mut restore: Box<Restore>| {
             restore.push(chunk).map_err(|error| err(error.to_string()))?;
@@ -61,7 +61,7 @@ impl Upload {
         self.run(step, local, host);
     }
 
-    pub fn verify(&self, local: Local, host: &mut impl Host) {
+    pub(crate) fn verify(&self, local: Local, host: &mut impl Host) {
         let slots = self.slots;
         self.run(move |restore| verify(*restore, slots), local, host);
     }
@@ -91,7 +91,7 @@ impl Upload {
     }
 
     /// Takes the verified state, if its old shard has given these slots to the node with this client address.
-    pub fn take(&self, address: &str) -> Result<Store, Error> {
+    pub(crate) fn take(&self, address: &str) -> Result<Store, Error> {
         let mut stage = lock(&self.stage);
         let Stage::Verified(store, split) = &mut *stage else {
             return Err(out_of_order());
@@ -109,7 +109,7 @@ impl Upload {
     }
 
     /// Frees the state in the background.
-    pub fn discard(self, host: &mut impl Host) {
+    pub(crate) fn discard(self, host: &mut impl Host) {
         host.run_entry(Box::new(move || drop(self)));
     }
 }

@@ -9,7 +9,7 @@ use super::super::{Batch, Entry, EntryId, HardState, Index, InstallSnapshot, Sna
 
 /// The durable state and the write in flight.
 #[derive(Clone, Default)]
-pub struct Disk {
+pub(crate) struct Disk {
     pub hard_state: HardState,
     /// Whether previously acknowledged entries may have been lost.
     pub recovering: bool,
@@ -25,7 +25,7 @@ pub struct Disk {
 
 /// A snapshot whose state is the list of applied entry IDs.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub header: SnapshotHeader,
     pub applied: Vec<EntryId>,
 }
@@ -35,7 +35,7 @@ const CHUNK_NAMES: usize = 4;
 
 impl Snapshot {
     /// A chunk and whether it is the last one; `None` past the end.
-    pub fn chunk(&self, number: u64) -> Option<(Bytes, bool)> {
+    pub(crate) fn chunk(&self, number: u64) -> Option<(Bytes, bool)> {
         let chunks: Vec<&[EntryId]> = self.applied.chunks(CHUNK_NAMES).collect();
         let names = chunks.get(usize::try_from(number).ok()?)?;
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
@@ -61,7 +61,7 @@ impl Snapshot {
 
 /// A snapshot being received.
 #[derive(Default)]
-pub struct Receiving {
+pub(crate) struct Receiving {
     header: SnapshotHeader,
     chunks: Vec<Bytes>,
     is_complete: bool,
@@ -70,7 +70,7 @@ pub struct Receiving {
 impl Receiving {
     /// Stores the chunk if it is the next one. Returns the next expected chunk number and whether the snapshot is
     /// complete, or `None` (no response) while a different, complete snapshot is being read.
-    pub fn take(&mut self, request: &InstallSnapshot) -> Option<(u64, bool)> {
+    pub(crate) fn take(&mut self, request: &InstallSnapshot) -> Option<(u64, bool)> {
         if self.header.last != request.header.last {
             if self.is_complete {
                 return None;
@@ -88,7 +88,7 @@ impl Receiving {
     }
 
     /// Returns the snapshot if it is complete, and resets the receiver.
-    pub fn take_complete(&mut self) -> Option<Snapshot> {
+    pub(crate) fn take_complete(&mut self) -> Option<Snapshot> {
         if !self.is_complete {
             return None;
         }
@@ -99,7 +99,7 @@ impl Receiving {
 
 impl Disk {
     /// Makes the whole batch durable.
-    pub fn write(&mut self, batch: Batch) {
+    pub(crate) fn write(&mut self, batch: Batch) {
         if let Some(last) = batch.install {
             assert_eq!(
                 self.snapshots
@@ -141,7 +141,7 @@ impl Disk {
     }
 
     /// Returns the startup state: the newest snapshot and the log after it.
-    pub fn recover(&mut self) -> (Snapshot, Vec<Entry>) {
+    pub(crate) fn recover(&mut self) -> (Snapshot, Vec<Entry>) {
         let newest = self
             .snapshots
             .last_key_value()
@@ -154,7 +154,7 @@ impl Disk {
     }
 
     /// Stores a snapshot durably.
-    pub fn keep(&mut self, snapshot: Snapshot) {
+    pub(crate) fn keep(&mut self, snapshot: Snapshot) {
         self.snapshots.insert(snapshot.header.last.index, snapshot);
         while self.snapshots.len() > 2 {
             self.snapshots.pop_first();
@@ -163,7 +163,7 @@ impl Disk {
 
     /// Drops the log up to `upto`, as far as the newest snapshot covers it. Applied entries may not be written yet, so
     /// the disk may still hold a former leader's entries at their indexes.
-    pub fn drop_head(&mut self, upto: Index) {
+    pub(crate) fn drop_head(&mut self, upto: Index) {
         let Some((_, newest)) = self.snapshots.last_key_value() else {
             return;
         };
@@ -175,7 +175,7 @@ impl Disk {
     }
 
     /// Whether this entry is durable, in the log or in its compacted prefix.
-    pub fn holds(&self, id: EntryId) -> bool {
+    pub(crate) fn holds(&self, id: EntryId) -> bool {
         match id.index.0.checked_sub(self.base.index.0) {
             None => true,
             Some(0) => id == self.base,

@@ -7,7 +7,7 @@ use super::world::{ELECTION_TIMEOUT_MS, HEARTBEAT_INTERVAL_MS, World};
 const LEASE_MS: u64 = ELECTION_TIMEOUT_MS * 8 / 10 - 2;
 
 /// A cluster with lease promises enabled, led by server 1.
-pub fn with_leases(n: u64) -> World {
+pub(crate) fn with_leases(n: u64) -> World {
     let mut world = World::new(n, 0);
     world.promises_lease = true;
     for id in 1..=n {

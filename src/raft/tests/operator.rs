@@ -9,7 +9,7 @@ use crate::base::rng::Rng;
 /// The maximum number of servers in a random run, including non-members.
 const SERVERS_MAX: u64 = 7;
 
-pub fn add(id: u64) -> Change {
+pub(crate) fn add(id: u64) -> Change {
     Change::Add {
         id: NodeId(id),
         addresses: Addresses {
@@ -21,18 +21,18 @@ pub fn add(id: u64) -> Change {
 }
 
 impl World {
-    pub fn change(&mut self, leader: u64, change: Change) -> Result<(), ChangeError> {
+    pub(crate) fn change(&mut self, leader: u64, change: Change) -> Result<(), ChangeError> {
         self.with(leader, |raft| raft.change_membership(change))
     }
 
     /// Starts a server with an empty disk and asks the leader to add it.
-    pub fn join(&mut self, leader: u64, id: u64) {
+    pub(crate) fn join(&mut self, leader: u64, id: u64) {
         self.new_server(id, Membership::default());
         self.change(leader, add(id)).expect("the leader adds a learner");
     }
 
     /// Has the leader bind the data directory of one unbound member, if there is one.
-    pub fn bind(&mut self, leader: u64) {
+    pub(crate) fn bind(&mut self, leader: u64) {
         let members = self.raft(leader).status().membership.clone();
         let unbound = self.ids().into_iter().find(|id| {
             let id = NodeId(*id);
@@ -45,7 +45,7 @@ impl World {
     }
 
     /// Binds all members and waits until no change is pending.
-    pub fn finish_changes(&mut self) {
+    pub(crate) fn finish_changes(&mut self) {
         for _ in 0..500 {
             self.pass(10);
             if let Some(leader) = self.leader() {
@@ -61,7 +61,7 @@ impl World {
     }
 
     /// Like `settle`, but drops messages of this type.
-    pub fn settle_but(&mut self, name: &str) {
+    pub(crate) fn settle_but(&mut self, name: &str) {
         while !self.network.is_empty() {
             self.network.retain(|envelope| envelope.message.name() != name);
             if !self.network.is_empty() {
@@ -71,7 +71,7 @@ impl World {
     }
 
     /// Crashes the server and empties its data directory.
-    pub fn wipe(&mut self, id: u64) {
+    pub(crate) fn wipe(&mut self, id: u64) {
         self.crash(id);
         let server = self.server(id);
         server.disk = Disk::default();
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Crashes the server and discards its log as corrupt. Only the hard state and the recovering flag remain.
-    pub fn lose_log(&mut self, id: u64) {
+    pub(crate) fn lose_log(&mut self, id: u64) {
         self.crash(id);
         let disk = &mut self.server(id).disk;
         *disk = Disk {
@@ -95,7 +95,7 @@ impl World {
 
     /// Whether either end rejects the connection because the other's incarnation is not the bound one. Only the end
     /// with the newer membership rejects.
-    pub fn is_connection_rejected(&self, from: u64, to: u64) -> bool {
+    pub(crate) fn is_connection_rejected(&self, from: u64, to: u64) -> bool {
         let refuses = |one: u64, other: u64| {
             let Some(raft) = self.servers[&one].raft.as_ref() else {
                 return false;
@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Makes a random membership change, or destroys a server's data.
-    pub fn operate(&mut self, rng: &mut Rng) {
+    pub(crate) fn operate(&mut self, rng: &mut Rng) {
         self.clear_recovered_server();
         let Some(leader) = self.leader() else {
             return;
@@ -205,7 +205,7 @@ impl World {
 
     /// Takes one operator step towards repairing all members after the faults have stopped. Returns whether all are
     /// healthy.
-    pub fn repair_members(&mut self) -> bool {
+    pub(crate) fn repair_members(&mut self) -> bool {
         self.clear_recovered_server();
         let Some(leader) = self.settled_leader() else {
             return false;

@@ -4,7 +4,7 @@ use super::super::{Envelope, Message, RoleName};
 use super::world::World;
 
 /// One line for each server.
-pub fn states(world: &World) -> Vec<String> {
+pub(crate) fn states(world: &World) -> Vec<String> {
     let state = |id: u64| {
         let Some(raft) = world.servers[&id].raft.as_ref() else {
             return format!("{id}: down");
@@ -40,7 +40,7 @@ pub fn states(world: &World) -> Vec<String> {
 }
 
 /// One line for a message.
-pub fn describe(envelope: &Envelope) -> String {
+pub(crate) fn describe(envelope: &Envelope) -> String {
     let what = match &envelope.message {
         Message::PreVote(vote) | Message::RequestVote(vote) => {
             let transfer = if vote.leadership_transfer {

@@ -33,7 +33,7 @@ fn leading_with(max_log_bytes: usize) -> World {
 }
 
 /// Server 1 leads and has compacted `commands` entries that server 3 never received.
-pub fn lagging(commands: u64) -> World {
+pub(crate) fn lagging(commands: u64) -> World {
     lagging_with(usize::MAX, commands)
 }
 
@@ -60,7 +60,7 @@ fn chunks(world: &World) -> Vec<u64> {
     world.network.iter().filter_map(chunk).collect()
 }
 
-pub fn is_there(world: &World) -> bool {
+pub(crate) fn is_there(world: &World) -> bool {
     let (leader, follower) = (&world.servers[&1], &world.servers[&3]);
     leader.applied == follower.applied
 }

@@ -11,11 +11,11 @@ use super::super::{
 };
 use super::disk::{Disk, Receiving, Snapshot};
 
-pub const ELECTION_TIMEOUT_MS: u64 = 1000;
-pub const HEARTBEAT_INTERVAL_MS: u64 = 100;
+pub(crate) const ELECTION_TIMEOUT_MS: u64 = 1000;
+pub(crate) const HEARTBEAT_INTERVAL_MS: u64 = 100;
 
 /// The servers, the network and the observations used for checking.
-pub struct World {
+pub(crate) struct World {
     pub servers: BTreeMap<u64, Server>,
     /// Messages in flight, in the order sent.
     pub network: Vec<Envelope>,
@@ -44,7 +44,7 @@ pub struct World {
     seed: u64,
 }
 
-pub struct Server {
+pub(crate) struct Server {
     /// The membership in the server's configuration; empty for a joining server.
     pub bootstrap: Membership,
     /// The ID of the server's data directory.
@@ -63,7 +63,7 @@ pub struct Server {
     pub holds_install: bool,
 }
 
-pub fn options(id: u64, seed: u64) -> Options {
+pub(crate) fn options(id: u64, seed: u64) -> Options {
     Options {
         id: NodeId(id),
         election_timeout_ms: ELECTION_TIMEOUT_MS,
@@ -85,7 +85,7 @@ pub fn options(id: u64, seed: u64) -> Options {
     }
 }
 
-pub fn membership(n: u64) -> Membership {
+pub(crate) fn membership(n: u64) -> Membership {
     Membership {
         voters: (1..=n).map(NodeId).collect(),
         ..Membership::default()
@@ -93,7 +93,7 @@ pub fn membership(n: u64) -> Membership {
 }
 
 /// Entries from index 1 on with these terms. Entries with the same term and index are identical.
-pub fn entries(terms: &[u64]) -> Vec<Entry> {
+pub(crate) fn entries(terms: &[u64]) -> Vec<Entry> {
     let entry = |(i, term): (usize, &u64)| Entry {
         id: EntryId {
             term: Term(*term),
@@ -115,7 +115,7 @@ fn applied(said: &BTreeMap<EntryId, Entry>, snapshot: &Snapshot) -> Vec<Entry> {
 }
 
 impl World {
-    pub fn new(n: u64, seed: u64) -> World {
+    pub(crate) fn new(n: u64, seed: u64) -> World {
         let mut world = World {
             servers: BTreeMap::new(),
             network: Vec::new(),
@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Starts a server with an empty disk.
-    pub fn new_server(&mut self, id: u64, bootstrap: Membership) {
+    pub(crate) fn new_server(&mut self, id: u64, bootstrap: Membership) {
         let server = Server {
             bootstrap,
             incarnation: 1000 * id,
@@ -158,7 +158,7 @@ impl World {
     }
 
     /// A cluster of `n` whose server 1 leads term 1, its first entry committed everywhere.
-    pub fn with_leader(n: u64) -> World {
+    pub(crate) fn with_leader(n: u64) -> World {
         let mut world = World::new(n, 0);
         world.campaign(1);
         world.settle();
@@ -167,24 +167,24 @@ impl World {
         world
     }
 
-    pub fn server(&mut self, id: u64) -> &mut Server {
+    pub(crate) fn server(&mut self, id: u64) -> &mut Server {
         self.servers.get_mut(&id).expect("a server")
     }
 
-    pub fn raft(&self, id: u64) -> &Raft {
+    pub(crate) fn raft(&self, id: u64) -> &Raft {
         self.servers[&id].raft.as_ref().expect("the server is down")
     }
 
-    pub fn is_up(&self, id: u64) -> bool {
+    pub(crate) fn is_up(&self, id: u64) -> bool {
         self.servers[&id].raft.is_some()
     }
 
-    pub fn ids(&self) -> Vec<u64> {
+    pub(crate) fn ids(&self) -> Vec<u64> {
         self.servers.keys().copied().collect()
     }
 
     /// The terms of a server's log entries.
-    pub fn terms(&self, id: u64) -> Vec<u64> {
+    pub(crate) fn terms(&self, id: u64) -> Vec<u64> {
         let log = self.raft(id).log();
         (log.first_index().0..=log.last().index.0)
             .map_while(|i| log.term_at(Index(i)))
@@ -192,12 +192,12 @@ impl World {
             .collect()
     }
 
-    pub fn commit_index(&self, id: u64) -> u64 {
+    pub(crate) fn commit_index(&self, id: u64) -> u64 {
         self.raft(id).status().commit_index.0
     }
 
     /// Calls `what` on a server's core, then processes the resulting work.
-    pub fn with<T>(&mut self, id: u64, what: impl FnOnce(&mut Raft) -> T) -> T {
+    pub(crate) fn with<T>(&mut self, id: u64, what: impl FnOnce(&mut Raft) -> T) -> T {
         let server = self.server(id);
         let raft = server.raft.as_mut().expect("the server is down");
         raft.tick(server.clock);
@@ -335,7 +335,7 @@ impl World {
     }
 
     /// Stops delaying installation, and installs any received snapshot.
-    pub fn release_install(&mut self, id: u64) {
+    pub(crate) fn release_install(&mut self, id: u64) {
         self.server(id).holds_install = false;
         if self.is_up(id) {
             self.install(id);
@@ -344,7 +344,7 @@ impl World {
     }
 
     /// Writes a snapshot file of the current state. Returns `None` if no new snapshot is needed.
-    pub fn write_snapshot(&mut self, id: u64) -> Option<Snapshot> {
+    pub(crate) fn write_snapshot(&mut self, id: u64) -> Option<Snapshot> {
         let server = self.server(id);
         let raft = server.raft.as_ref().expect("the server is down");
         let header = raft.snapshot_header(Index(server.applied.len() as u64))?;
@@ -358,7 +358,7 @@ impl World {
     }
 
     /// Takes a snapshot and drops the entries it covers, except the last `kept`.
-    pub fn take_snapshot(&mut self, id: u64, kept: u64) {
+    pub(crate) fn take_snapshot(&mut self, id: u64, kept: u64) {
         if let Some(snapshot) = self.write_snapshot(id) {
             let last = snapshot.header.last.index;
             let keep_after = Index(last.0.saturating_sub(kept));
@@ -371,13 +371,13 @@ impl World {
     }
 
     /// Drops applied entries from memory, except the last `kept`, regardless of what the newest snapshot covers.
-    pub fn forget(&mut self, id: u64, kept: u64) {
+    pub(crate) fn forget(&mut self, id: u64, kept: u64) {
         let applied = self.server(id).applied.len() as u64;
         self.with(id, |raft| raft.drop_log(Index(applied.saturating_sub(kept))));
     }
 
     /// Takes snapshots as a node's snapshot policy would.
-    pub fn take_needed_snapshots(&mut self) {
+    pub(crate) fn take_needed_snapshots(&mut self) {
         let half = self.max_log_bytes / 2;
         for id in self
             .ids()
@@ -482,7 +482,7 @@ impl World {
     }
 
     /// Completes the write in flight.
-    pub fn persist(&mut self, id: u64) {
+    pub(crate) fn persist(&mut self, id: u64) {
         if self.servers[&id].disk.in_flight.is_some() && self.is_up(id) {
             let server = self.server(id);
             let batch = server.disk.in_flight.take().expect("a write under way");
@@ -492,13 +492,13 @@ impl World {
     }
 
     /// Stops holding writes, and completes the one in flight.
-    pub fn release_disk(&mut self, id: u64) {
+    pub(crate) fn release_disk(&mut self, id: u64) {
         self.server(id).disk.is_held = false;
         self.persist(id);
     }
 
     /// Crashes the server, losing the write in flight.
-    pub fn crash(&mut self, id: u64) {
+    pub(crate) fn crash(&mut self, id: u64) {
         let server = self.server(id);
         server.raft = None;
         server.disk.in_flight = None;
@@ -509,7 +509,7 @@ impl World {
     }
 
     /// Crashes the server just after the write in flight has become durable.
-    pub fn crash_after_write(&mut self, id: u64) {
+    pub(crate) fn crash_after_write(&mut self, id: u64) {
         let disk = &mut self.server(id).disk;
         if let Some(batch) = disk.in_flight.take() {
             disk.write(batch);
@@ -518,7 +518,7 @@ impl World {
     }
 
     /// Starts the server from its disk.
-    pub fn restart(&mut self, id: u64) {
+    pub(crate) fn restart(&mut self, id: u64) {
         self.starts += 1;
         let seed = self.seed.wrapping_mul(1000).wrapping_add(self.starts);
         let options = Options {
@@ -548,7 +548,7 @@ impl World {
     }
 
     /// Restarts a server with this log (given as terms), raising its term to that of the last entry if needed.
-    pub fn preset(&mut self, id: u64, terms: &[u64]) {
+    pub(crate) fn preset(&mut self, id: u64, terms: &[u64]) {
         self.crash(id);
         let disk = &mut self.server(id).disk;
         disk.entries = entries(terms);
@@ -559,7 +559,7 @@ impl World {
     }
 
     /// Restarts a server in this term, with no vote cast.
-    pub fn preset_term(&mut self, id: u64, term: u64) {
+    pub(crate) fn preset_term(&mut self, id: u64, term: u64) {
         self.crash(id);
         self.server(id).disk.hard_state = HardState {
             term: Term(term),
@@ -569,31 +569,31 @@ impl World {
     }
 
     /// Advances only this server's clock until its timer fires.
-    pub fn campaign(&mut self, id: u64) {
+    pub(crate) fn campaign(&mut self, id: u64) {
         let deadline = self.raft(id).deadline();
         let server = self.server(id);
         server.clock = server.clock.max(deadline);
         self.with(id, |_| ());
     }
 
-    pub fn propose(&mut self, id: u64, what: &str) -> Result<EntryId, ProposeError> {
+    pub(crate) fn propose(&mut self, id: u64, what: &str) -> Result<EntryId, ProposeError> {
         let command = Bytes::copy_from_slice(what.as_bytes());
         self.with(id, |raft| raft.propose(command))
     }
 
-    pub fn read(&mut self, id: u64, ticket: u64) {
+    pub(crate) fn read(&mut self, id: u64, ticket: u64) {
         self.asked.insert(ticket, self.invariants.commit_index());
         self.with(id, |raft| raft.read(ticket));
     }
 
     /// Delivers the `i`-th message in flight.
-    pub fn deliver(&mut self, i: usize) {
+    pub(crate) fn deliver(&mut self, i: usize) {
         let envelope = self.network.remove(i);
         self.arrive(envelope);
     }
 
     /// Delivers a message, unless the receiver is down or the link is partitioned or rejected.
-    pub fn arrive(&mut self, envelope: Envelope) {
+    pub(crate) fn arrive(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from.0, envelope.to.0);
         if self.is_up(to) && !self.cut.contains(&(from, to)) && !self.is_connection_rejected(from, to) {
             self.with(to, |raft| raft.step(envelope));
@@ -601,7 +601,7 @@ impl World {
     }
 
     /// Delivers messages, including newly sent ones, until none is in flight.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             if self.network.is_empty() {
                 return;
@@ -612,7 +612,7 @@ impl World {
     }
 
     /// Like `settle`, but leaves messages to this server in flight.
-    pub fn settle_without(&mut self, id: u64) {
+    pub(crate) fn settle_without(&mut self, id: u64) {
         for _ in 0..100_000 {
             match self.network.iter().position(|envelope| envelope.to.0 != id) {
                 None => return,
@@ -623,7 +623,7 @@ impl World {
     }
 
     /// Advances all clocks a millisecond at a time, delivering messages immediately.
-    pub fn pass(&mut self, ms: u64) {
+    pub(crate) fn pass(&mut self, ms: u64) {
         for _ in 0..ms {
             self.tick(1);
             self.settle();
@@ -631,14 +631,14 @@ impl World {
     }
 
     /// Advances all clocks without delivering messages.
-    pub fn tick(&mut self, ms: u64) {
+    pub(crate) fn tick(&mut self, ms: u64) {
         for id in self.ids() {
             self.tick_one(id, ms);
         }
     }
 
     /// Advances one server's clock.
-    pub fn tick_one(&mut self, id: u64, ms: u64) {
+    pub(crate) fn tick_one(&mut self, id: u64, ms: u64) {
         let server = self.server(id);
         server.clock = server.clock.after(ms);
         if self.is_up(id) && self.raft(id).deadline() <= self.servers[&id].clock {
@@ -647,13 +647,13 @@ impl World {
     }
 
     /// Drops all messages from `a` to `b`, including those in flight.
-    pub fn cut(&mut self, a: u64, b: u64) {
+    pub(crate) fn cut(&mut self, a: u64, b: u64) {
         self.cut.insert((a, b));
         self.network
             .retain(|envelope| (envelope.from.0, envelope.to.0) != (a, b));
     }
 
-    pub fn isolate(&mut self, id: u64) {
+    pub(crate) fn isolate(&mut self, id: u64) {
         for other in self.ids().into_iter().filter(|other| *other != id) {
             self.cut(id, other);
             self.cut(other, id);
@@ -661,12 +661,12 @@ impl World {
     }
 
     /// Restores all links.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
 
     /// Notifies both ends of a new connection.
-    pub fn connect(&mut self, a: u64, b: u64) {
+    pub(crate) fn connect(&mut self, a: u64, b: u64) {
         for (one, other) in [(a, b), (b, a)] {
             if self.is_up(one) {
                 let incarnation = self.servers[&other].incarnation;
@@ -676,12 +676,12 @@ impl World {
     }
 
     /// Notifies `id` that the kernel of `peer` closed their connection.
-    pub fn closed(&mut self, id: u64, peer: u64) {
+    pub(crate) fn closed(&mut self, id: u64, peer: u64) {
         self.with(id, |raft| raft.peer_closed(NodeId(peer)));
     }
 
     /// The leader of the highest term among those that are up.
-    pub fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         self.servers
             .iter()
             .filter_map(|(id, server)| Some((server.raft.as_ref()?, *id)))

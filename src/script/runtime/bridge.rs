@@ -12,7 +12,7 @@ use crate::kv::{Argv, Error, Reply};
 use crate::script::api::Host;
 
 #[derive(Default)]
-pub struct Bridge {
+pub(crate) struct Bridge {
     /// Set only within [`Bridge::lend`], and empty while the host is in use.
     host: Cell<Option<NonNull<dyn Host>>>,
 }
@@ -28,7 +28,7 @@ impl Drop for Loan<'_> {
 
 impl Bridge {
     /// Connects `host` while `work` runs.
-    pub fn lend<'a, T>(&self, host: &mut (dyn Host + 'a), work: impl FnOnce() -> T) -> T {
+    pub(crate) fn lend<'a, T>(&self, host: &mut (dyn Host + 'a), work: impl FnOnce() -> T) -> T {
         // SAFETY: only the lifetime changes, and the loan removes the pointer before the borrow ends. No Lua error
         // jumps over this frame, because mlua returns them to its callers.
         let host = unsafe { std::mem::transmute::<NonNull<dyn Host + 'a>, NonNull<dyn Host>>(host.into()) };
@@ -37,13 +37,13 @@ impl Bridge {
         work()
     }
 
-    pub fn poll(&self) -> Fallible<()> {
+    pub(crate) fn poll(&self) -> Fallible<()> {
         self.with_host(|host| host.interrupt().map_or(Ok(()), Err))
             .map(drop)
     }
 
     /// Runs `work`, whose result later invocations reuse.
-    pub fn preparing<T>(&self, work: impl FnOnce() -> Fallible<T>) -> Fallible<T> {
+    pub(crate) fn preparing<T>(&self, work: impl FnOnce() -> Fallible<T>) -> Fallible<T> {
         let announce = |is_preparing| {
             self.with_host(|host| {
                 host.set_preparing(is_preparing);
@@ -55,7 +55,7 @@ impl Bridge {
         announce(false).and(result)
     }
 
-    pub fn call(&self, args: Argv) -> Fallible<Reply> {
+    pub(crate) fn call(&self, args: Argv) -> Fallible<Reply> {
         let reply = self.with_host(|host| {
             let reply = host.call(args)?;
             // The engine cannot tell how long the command took.
@@ -64,7 +64,7 @@ impl Bridge {
         Ok(reply.unwrap_or(Reply::Nil))
     }
 
-    pub fn is_permitted(&self, args: Argv) -> Fallible<Option<bool>> {
+    pub(crate) fn is_permitted(&self, args: Argv) -> Fallible<Option<bool>> {
         Ok(self.with_host(|host| Ok(host.is_permitted(args)))?.flatten())
     }
 

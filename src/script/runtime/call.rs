@@ -8,34 +8,34 @@ use super::context::{Context, VALUE_STEPS};
 use super::fault::{Fallible, Fault};
 
 /// A table of library functions under construction.
-pub struct Module<'a> {
+pub(crate) struct Module<'a> {
     pub lua: &'a Lua,
     pub context: &'a Rc<Context>,
     table: Table,
 }
 
 impl<'a> Module<'a> {
-    pub fn new(lua: &'a Lua, context: &'a Rc<Context>, table: Table) -> Module<'a> {
+    pub(crate) fn new(lua: &'a Lua, context: &'a Rc<Context>, table: Table) -> Module<'a> {
         Module { lua, context, table }
     }
 
     /// Opens the table with this name, creating it if necessary.
-    pub fn child(&self, name: &str) -> mlua::Result<Module<'a>> {
+    pub(crate) fn child(&self, name: &str) -> mlua::Result<Module<'a>> {
         let existing: Option<Table> = self.table.raw_get(name)?;
         let table = existing.map_or_else(|| self.lua.create_table(), Ok)?;
         self.set(name, &table)?;
         Ok(Module { table, ..*self })
     }
 
-    pub fn get(&self, name: &str) -> mlua::Result<Function> {
+    pub(crate) fn get(&self, name: &str) -> mlua::Result<Function> {
         self.table.raw_get(name)
     }
 
-    pub fn set(&self, name: &str, value: impl IntoLua) -> mlua::Result<()> {
+    pub(crate) fn set(&self, name: &str, value: impl IntoLua) -> mlua::Result<()> {
         self.table.raw_set(name, value)
     }
 
-    pub fn define<R: IntoLuaMulti>(
+    pub(crate) fn define<R: IntoLuaMulti>(
         &self,
         name: &str,
         body: impl Fn(&Call<'_>) -> Fallible<R> + 'static,
@@ -56,7 +56,11 @@ impl<'a> Module<'a> {
     }
 
     /// Puts a check in front of one of Lua's own functions.
-    pub fn guard(&self, name: &str, check: impl Fn(&Call<'_>) -> Fallible<()> + 'static) -> mlua::Result<()> {
+    pub(crate) fn guard(
+        &self,
+        name: &str,
+        check: impl Fn(&Call<'_>) -> Fallible<()> + 'static,
+    ) -> mlua::Result<()> {
         let original = self.get(name)?;
         self.define(name, move |call| {
             check(call).and_then(|()| call.forward(&original))
@@ -65,7 +69,7 @@ impl<'a> Module<'a> {
 }
 
 /// A call of a library function. Arguments are numbered from 1, and are coerced as Lua's libraries do.
-pub struct Call<'a> {
+pub(crate) struct Call<'a> {
     pub lua: &'a Lua,
     pub context: &'a Rc<Context>,
     pub args: Vec<Value>,
@@ -73,40 +77,40 @@ pub struct Call<'a> {
 
 impl Call<'_> {
     /// Nil if the argument is absent.
-    pub fn value(&self, number: usize) -> &Value {
+    pub(crate) fn value(&self, number: usize) -> &Value {
         self.args.get(number - 1).unwrap_or(&Value::Nil)
     }
 
-    pub fn is_true(&self, number: usize) -> bool {
+    pub(crate) fn is_true(&self, number: usize) -> bool {
         !matches!(self.value(number), Value::Nil | Value::Boolean(false))
     }
 
-    pub fn expected(&self, number: usize, kind: &str) -> Fault {
+    pub(crate) fn expected(&self, number: usize, kind: &str) -> Fault {
         let actual = self.args.get(number - 1).map_or("no value", type_name);
         Fault::argument(number, format!("{kind} expected, got {actual}"))
     }
 
-    pub fn table(&self, number: usize) -> Fallible<&Table> {
+    pub(crate) fn table(&self, number: usize) -> Fallible<&Table> {
         self.value(number)
             .as_table()
             .ok_or_else(|| self.expected(number, "table"))
     }
 
     /// The text of a string or number.
-    pub fn coerce_bytes(&self, value: &Value) -> Fallible<Option<BorrowedBytes>> {
+    pub(crate) fn coerce_bytes(&self, value: &Value) -> Fallible<Option<BorrowedBytes>> {
         Ok(match value {
             Value::String(text) => Some(text.as_bytes()),
             other => self.lua.coerce_string(other.clone())?.map(|text| text.as_bytes()),
         })
     }
 
-    pub fn bytes(&self, number: usize) -> Fallible<BorrowedBytes> {
+    pub(crate) fn bytes(&self, number: usize) -> Fallible<BorrowedBytes> {
         self.coerce_bytes(self.value(number))?
             .ok_or_else(|| self.expected(number, "string"))
     }
 
     /// The value of a number or numeric string.
-    pub fn coerce_number(&self, value: &Value) -> Fallible<Option<f64>> {
+    pub(crate) fn coerce_number(&self, value: &Value) -> Fallible<Option<f64>> {
         let Value::String(text) = value else {
             return Ok(number_of(value));
         };
@@ -114,17 +118,17 @@ impl Call<'_> {
         Ok(self.lua.coerce_number(value.clone())?)
     }
 
-    pub fn number(&self, number: usize) -> Fallible<f64> {
+    pub(crate) fn number(&self, number: usize) -> Fallible<f64> {
         self.coerce_number(self.value(number))?
             .ok_or_else(|| self.expected(number, "number"))
     }
 
     /// Saturates where C would overflow.
-    pub fn integer(&self, number: usize) -> Fallible<i64> {
+    pub(crate) fn integer(&self, number: usize) -> Fallible<i64> {
         Ok(self.number(number)? as i64)
     }
 
-    pub fn integer_or(&self, number: usize, default: i64) -> Fallible<i64> {
+    pub(crate) fn integer_or(&self, number: usize, default: i64) -> Fallible<i64> {
         if self.value(number).is_nil() {
             Ok(default)
         } else {
@@ -133,18 +137,18 @@ impl Call<'_> {
     }
 
     /// The optional first and last index of a table, at `number` and after it. The default is the whole table.
-    pub fn bounds(&self, number: usize, table: &Table) -> Fallible<(i64, i64)> {
+    pub(crate) fn bounds(&self, number: usize, table: &Table) -> Fallible<(i64, i64)> {
         let first = self.integer_or(number, 1)?;
         Ok((first, self.integer_or(number + 1, table.raw_len() as i64)?))
     }
 
-    pub fn new_string(&self, bytes: &[u8]) -> Fallible<Value> {
+    pub(crate) fn new_string(&self, bytes: &[u8]) -> Fallible<Value> {
         self.context.charge_bytes(bytes.len())?;
         Ok(Value::String(self.lua.create_string(bytes)?))
     }
 
     /// Passes the arguments to one of Lua's own functions, and attributes its errors to this call.
-    pub fn forward(&self, original: &Function) -> Fallible<MultiValue> {
+    pub(crate) fn forward(&self, original: &Function) -> Fallible<MultiValue> {
         let result = self
             .context
             .call(self.lua, original, MultiValue::from_vec(self.args.clone()));
@@ -161,24 +165,24 @@ impl Call<'_> {
 }
 
 /// Builds a string within the script's budget, which the buffers of nested calls share.
-pub struct Buffer<'a> {
+pub(crate) struct Buffer<'a> {
     call: &'a Call<'a>,
     bytes: Vec<u8>,
 }
 
 impl<'a> Buffer<'a> {
-    pub fn new(call: &'a Call<'a>) -> Buffer<'a> {
+    pub(crate) fn new(call: &'a Call<'a>) -> Buffer<'a> {
         Buffer {
             call,
             bytes: Vec::new(),
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    pub fn push(&mut self, bytes: &[u8]) -> Fallible<()> {
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> Fallible<()> {
         self.call.context.ensure_fits(bytes.len())?;
         self.call.context.charge_bytes(bytes.len())?;
         self.call
@@ -189,7 +193,7 @@ impl<'a> Buffer<'a> {
         Ok(())
     }
 
-    pub fn finish(self) -> Fallible<Value> {
+    pub(crate) fn finish(self) -> Fallible<Value> {
         self.call.new_string(&self.bytes)
     }
 }
@@ -204,7 +208,7 @@ impl Drop for Buffer<'_> {
 }
 
 /// Lua 5.1 has one number type, which mlua splits in two.
-pub fn number_of(value: &Value) -> Option<f64> {
+pub(crate) fn number_of(value: &Value) -> Option<f64> {
     match *value {
         Value::Integer(number) => Some(number as f64),
         Value::Number(number) => Some(number),
@@ -213,7 +217,7 @@ pub fn number_of(value: &Value) -> Option<f64> {
 }
 
 /// The result of Lua's `type`.
-pub fn type_name(value: &Value) -> &'static str {
+pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",
         Value::LightUserData(_) => "userdata",
@@ -222,12 +226,12 @@ pub fn type_name(value: &Value) -> &'static str {
 }
 
 /// The bytes before the first NUL, for the places where Lua and Redis use C strings.
-pub fn c_string(bytes: &[u8]) -> &[u8] {
+pub(crate) fn c_string(bytes: &[u8]) -> &[u8] {
     memchr::memchr(0, bytes)
         .and_then(|end| bytes.get(..end))
         .unwrap_or(bytes)
 }
 
-pub fn c_text(text: &LuaString) -> String {
+pub(crate) fn c_text(text: &LuaString) -> String {
     String::from_utf8_lossy(c_string(&text.as_bytes())).into_owned()
 }

@@ -15,21 +15,21 @@ const STEPS_PER_BYTE: usize = 16;
 const NAME_BYTES_MAX: usize = 256;
 const BYTECODE_MARK: u8 = 0x1b;
 
-pub struct Chunk {
+pub(crate) struct Chunk {
     pub function: Function,
     /// An upper bound on the memory that the function keeps.
     pub bytes: usize,
 }
 
 #[derive(Clone)]
-pub struct Compiler {
+pub(crate) struct Compiler {
     load: Function,
     setfenv: Function,
     environment: Table,
 }
 
 impl Compiler {
-    pub fn new(lua: &Lua) -> mlua::Result<Compiler> {
+    pub(crate) fn new(lua: &Lua) -> mlua::Result<Compiler> {
         let globals = lua.globals();
         Ok(Compiler {
             load: globals.get("load")?,
@@ -39,12 +39,12 @@ impl Compiler {
     }
 
     /// The table that compiled code sees as its globals.
-    pub fn environment(&self) -> &Table {
+    pub(crate) fn environment(&self) -> &Table {
         &self.environment
     }
 
     /// The inner error describes invalid source.
-    pub fn compile(
+    pub(crate) fn compile(
         &self,
         lua: &Lua,
         context: &Context,
@@ -58,7 +58,12 @@ impl Compiler {
     }
 
     /// Loads the dump of a function that this process has compiled. Other bytecode could corrupt the interpreter.
-    pub fn restore(&self, lua: &Lua, context: &Context, bytecode: &[u8]) -> Fallible<Result<Chunk, String>> {
+    pub(crate) fn restore(
+        &self,
+        lua: &Lua,
+        context: &Context,
+        bytecode: &[u8],
+    ) -> Fallible<Result<Chunk, String>> {
         self.read(lua, context, bytecode, b"", 1)
     }
 

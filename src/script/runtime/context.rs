@@ -16,9 +16,9 @@ use crate::kv::{Argv, Error};
 use crate::script::api::Budget;
 
 /// The chunk name of `sandbox.lua`.
-pub const SANDBOX_NAME: &str = "[sandbox]";
+pub(crate) const SANDBOX_NAME: &str = "[sandbox]";
 /// The cost of passing one value between Lua and Rust.
-pub const VALUE_STEPS: usize = 16;
+pub(crate) const VALUE_STEPS: usize = 16;
 /// The cost of raising an error, for which mlua builds a traceback.
 const ERROR_STEPS: usize = 2048;
 const BYTES_PER_STEP: usize = 8;
@@ -30,7 +30,7 @@ const HEAP_BYTES_PER_POLL_STEP: usize = 4096;
 /// The most heap that a value takes for each byte that it is decoded from. One byte can be a table with one slot.
 const HEAP_BYTES_PER_INPUT_BYTE: usize = 128;
 
-pub struct Context {
+pub(crate) struct Context {
     bridge: Bridge,
     pcall: Function,
     budget: Cell<Budget>,
@@ -49,7 +49,7 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(lua: &Lua) -> mlua::Result<Context> {
+    pub(crate) fn new(lua: &Lua) -> mlua::Result<Context> {
         Ok(Context {
             bridge: Bridge::default(),
             pcall: lua.globals().get("pcall")?,
@@ -67,16 +67,16 @@ impl Context {
         })
     }
 
-    pub fn bridge(&self) -> &Bridge {
+    pub(crate) fn bridge(&self) -> &Bridge {
         &self.bridge
     }
 
-    pub fn budget(&self) -> Budget {
+    pub(crate) fn budget(&self) -> Budget {
         self.budget.get()
     }
 
     /// Runs `work` with a fresh budget.
-    pub fn metered<T>(
+    pub(crate) fn metered<T>(
         self: &Rc<Self>,
         lua: &Lua,
         budget: Budget,
@@ -110,7 +110,7 @@ impl Context {
     /// Under a memory limit, mlua makes a protected call for each value, which allocates two closures. The limit is
     /// therefore lifted if the values are certain to fit.
     #[inline]
-    pub fn building<T>(
+    pub(crate) fn building<T>(
         &self,
         lua: &Lua,
         input_bytes: usize,
@@ -121,7 +121,7 @@ impl Context {
 
     /// The same for values that take at most this much of the heap.
     #[inline]
-    pub fn building_within<T>(
+    pub(crate) fn building_within<T>(
         &self,
         lua: &Lua,
         heap_bytes: usize,
@@ -137,7 +137,7 @@ impl Context {
     }
 
     /// Ends an invocation. Returns the first reason to abort, if there was one.
-    pub fn finish<T>(&self, result: Fallible<T>) -> Result<T, Error> {
+    pub(crate) fn finish<T>(&self, result: Fallible<T>) -> Result<T, Error> {
         self.command.take();
         self.raised.take();
         if let Some(error) = self.abort.take() {
@@ -150,7 +150,7 @@ impl Context {
     }
 
     #[inline]
-    pub fn charge(&self, steps: usize) -> Fallible<()> {
+    pub(crate) fn charge(&self, steps: usize) -> Fallible<()> {
         let left = self
             .steps_left
             .get()
@@ -160,12 +160,12 @@ impl Context {
         self.approach_poll(steps)
     }
 
-    pub fn charge_bytes(&self, bytes: usize) -> Fallible<()> {
+    pub(crate) fn charge_bytes(&self, bytes: usize) -> Fallible<()> {
         self.charge(1 + bytes / BYTES_PER_STEP)
     }
 
     /// Checks the size of data that is about to be built outside the Lua heap.
-    pub fn ensure_fits(&self, bytes: usize) -> Fallible<()> {
+    pub(crate) fn ensure_fits(&self, bytes: usize) -> Fallible<()> {
         if bytes.saturating_add(self.buffered_bytes.get()) > self.budget().buffer_bytes {
             return Err(Limit::Memory.into());
         }
@@ -200,7 +200,7 @@ impl Context {
 
     /// Accounts for a few instructions of unknown cost.
     #[inline]
-    pub fn tick(&self, lua: &Lua) -> Fallible<()> {
+    pub(crate) fn tick(&self, lua: &Lua) -> Fallible<()> {
         let heap = lua.used_memory();
         if heap > self.collect_at.get() {
             self.collect(lua)?;
@@ -210,7 +210,7 @@ impl Context {
         self.approach_poll(heap / HEAP_BYTES_PER_POLL_STEP * instructions)
     }
 
-    pub fn collect(&self, lua: &Lua) -> Fallible<()> {
+    pub(crate) fn collect(&self, lua: &Lua) -> Fallible<()> {
         lua.gc_collect()?;
         self.schedule_collection(lua);
         self.bridge.poll()
@@ -225,7 +225,12 @@ impl Context {
     }
 
     /// Calls a function. Unlike [`Function::call`], this preserves the value of an error.
-    pub fn call(&self, lua: &Lua, function: &Function, args: impl IntoLuaMulti) -> Fallible<MultiValue> {
+    pub(crate) fn call(
+        &self,
+        lua: &Lua,
+        function: &Function,
+        args: impl IntoLuaMulti,
+    ) -> Fallible<MultiValue> {
         let depth = self.callback_depth.get();
         if depth == CALLBACK_DEPTH_MAX {
             return Err(Limit::Nesting.into());
@@ -244,7 +249,7 @@ impl Context {
 
     /// Records a fault, and returns the placeholder that the failing function must raise.
     #[cold]
-    pub fn raise(&self, lua: &Lua, fault: Fault) -> mlua::Error {
+    pub(crate) fn raise(&self, lua: &Lua, fault: Fault) -> mlua::Error {
         match error_value(lua, fault).and_then(|value| self.charge(ERROR_STEPS).map(|()| value)) {
             Ok(value) => self.raised.set(Some(value)),
             Err(Fault::Abort(error)) => _ = self.abort.borrow_mut().get_or_insert(error),
@@ -254,7 +259,7 @@ impl Context {
     }
 
     /// Returns the value that a script sees for an error, or fails if the script must not catch it.
-    pub fn caught(&self, lua: &Lua, error: Value) -> Fallible<Value> {
+    pub(crate) fn caught(&self, lua: &Lua, error: Value) -> Fallible<Value> {
         if let Some(error) = &*self.abort.borrow() {
             return Err(Fault::Abort(error.clone()));
         }

@@ -12,7 +12,7 @@ use crate::kv::{Error, REPLY_DEPTH_MAX, Reply, Shape};
 const ELEMENT_BYTES: usize = 32;
 
 /// About the most of Lua's heap that [`from_reply`] takes.
-pub fn heap_bytes(reply: &Reply, resp3: bool) -> usize {
+pub(crate) fn heap_bytes(reply: &Reply, resp3: bool) -> usize {
     /// A table with one field.
     const TABLE_BYTES: usize = 128;
     /// A string's header, and its share of the table of all strings.
@@ -31,7 +31,7 @@ pub fn heap_bytes(reply: &Reply, resp3: bool) -> usize {
 }
 
 /// Converts a command's reply. `resp3` is the script's choice with `redis.setresp`.
-pub fn from_reply(call: &Call<'_>, reply: &Reply, resp3: bool) -> Fallible<Value> {
+pub(crate) fn from_reply(call: &Call<'_>, reply: &Reply, resp3: bool) -> Fallible<Value> {
     call.context.charge(VALUE_STEPS)?;
     let convert = |reply| from_reply(call, reply, resp3);
     match reply.shape() {
@@ -96,7 +96,7 @@ fn sequence(call: &Call<'_>, values: impl ExactSizeIterator<Item = Fallible<Valu
 }
 
 /// Converts a script's result. Runs no metamethods.
-pub fn to_reply(context: &Context, value: Value, resp3: bool) -> Fallible<Reply> {
+pub(crate) fn to_reply(context: &Context, value: Value, resp3: bool) -> Fallible<Reply> {
     ReplyBuilder {
         context,
         resp3,

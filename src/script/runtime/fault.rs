@@ -4,11 +4,11 @@ use mlua::Value;
 
 use crate::kv::{Code, Error};
 
-pub type Fallible<T> = Result<T, Fault>;
+pub(crate) type Fallible<T> = Result<T, Fault>;
 
 /// Why a library function failed. Scripts can catch all but `Abort`.
 #[derive(Debug)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Raised as a string, after the caller's position.
     Message(String),
     /// Like `Message`, for the argument with this number.
@@ -21,17 +21,17 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub fn message(text: impl Into<String>) -> Fault {
+    pub(crate) fn message(text: impl Into<String>) -> Fault {
         Fault::Message(text.into())
     }
 
-    pub fn argument(number: usize, text: impl Into<String>) -> Fault {
+    pub(crate) fn argument(number: usize, text: impl Into<String>) -> Fault {
         Fault::Argument(number, text.into())
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Limit {
+pub(crate) enum Limit {
     Steps,
     Memory,
     Nesting,
@@ -41,7 +41,7 @@ pub enum Limit {
 
 impl Limit {
     /// Recognises the interpreter's own limits. Lua reports them only by their messages.
-    pub fn reported_by(message: &[u8]) -> Option<Limit> {
+    pub(crate) fn reported_by(message: &[u8]) -> Option<Limit> {
         match message {
             b"not enough memory" => Some(Limit::Memory),
             b"error in error handling" => Some(Limit::Nesting),
@@ -53,7 +53,7 @@ impl Limit {
         }
     }
 
-    pub fn error(self) -> Error {
+    pub(crate) fn error(self) -> Error {
         let limit = match self {
             Limit::Steps => "instruction limit",
             Limit::Memory => "memory limit",
@@ -69,7 +69,7 @@ impl Limit {
 }
 
 /// mlua fails only when a resource is exhausted, because the engine runs all of a script's code under `pcall`.
-pub fn abort_reason(error: &mlua::Error) -> Error {
+pub(crate) fn abort_reason(error: &mlua::Error) -> Error {
     match error {
         mlua::Error::CallbackError { cause, .. } => abort_reason(cause),
         mlua::Error::MemoryError(_) => Limit::Memory.error(),

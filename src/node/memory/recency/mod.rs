@@ -41,7 +41,7 @@ const LOG_FACTOR: u64 = 10;
 
 /// Clones refer to the same table, because scripts and connections use it too.
 #[derive(Clone, Debug, Default)]
-pub struct Recency(Arc<Shared>);
+pub(crate) struct Recency(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -126,7 +126,7 @@ impl State {
 
 impl Recency {
     #[inline]
-    pub fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.0.is_active.load(Ordering::Relaxed)
     }
 
@@ -135,14 +135,14 @@ impl Recency {
         self.is_active().then(|| lock(&self.0.state))
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.active().map_or(0, |state| {
             state.table.bytes() + state.unsent.capacity() * size_of::<u64>()
         }) as u64
     }
 
     /// Follows the time, the settings and the number of keys. `spare_bytes` is the node's free memory.
-    pub fn follow(&self, store: &Store, now: Ticks, spare_bytes: impl FnOnce() -> Option<u64>) {
+    pub(crate) fn follow(&self, store: &Store, now: Ticks, spare_bytes: impl FnOnce() -> Option<u64>) {
         let mut state = lock(&self.0.state);
         self.0
             .is_active
@@ -198,7 +198,7 @@ impl Recency {
 
     /// Drops the records of the keys that the last entry has removed.
     #[inline]
-    pub fn on_applied(&self, store: &Store) {
+    pub(crate) fn on_applied(&self, store: &Store) {
         if !self.is_active() {
             return;
         }
@@ -261,12 +261,12 @@ impl Recency {
     }
 
     #[inline]
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         self.active()?.batch.map(|(_, due)| due)
     }
 
     /// The uses to send to the other members, once they are due, for [`Recency::on_records`].
-    pub fn take_batch(&self, now: Ticks) -> Option<Bytes> {
+    pub(crate) fn take_batch(&self, now: Ticks) -> Option<Bytes> {
         let mut state = self.active()?;
         let is_full = size_of_val(state.unsent.as_slice()) >= BATCH_BYTES;
         state.batch.take_if(|(_, due)| is_full || *due <= now)?;
@@ -277,7 +277,7 @@ impl Recency {
     }
 
     /// Adds another member's batch.
-    pub fn on_records(&self, batch: &[u8]) {
+    pub(crate) fn on_records(&self, batch: &[u8]) {
         if let Some(mut state) = self.active() {
             state.table.merge(batch.get(1..).unwrap_or_default());
         }
@@ -287,7 +287,7 @@ impl Recency {
     }
 
     /// The records of some segments from this one on, followed by the number of the last of them.
-    pub fn page(&self, from: u8) -> Bytes {
+    pub(crate) fn page(&self, from: u8) -> Bytes {
         let (state, mut page) = (lock(&self.0.state), Vec::new());
         let last = (from..=u8::MAX).find(|segment| {
             state.table.encode_segment(*segment, &mut page);
@@ -298,7 +298,7 @@ impl Recency {
     }
 
     /// Adds another member's page. Returns where the next one starts.
-    pub fn on_page(&self, page: &[u8]) -> Option<u8> {
+    pub(crate) fn on_page(&self, page: &[u8]) -> Option<u8> {
         let (last, records) = page.split_last()?;
         self.active()?.table.merge_segments(records);
         last.checked_add(1)

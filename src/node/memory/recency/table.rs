@@ -43,7 +43,7 @@ impl Clock {
     }
 
     /// A count falls by one whenever a minute begins.
-    pub fn decay(self, idle_seconds: u32) -> u8 {
+    pub(crate) fn decay(self, idle_seconds: u32) -> u8 {
         u8::try_from((idle_seconds + 59 - self.second % 60) / 60).unwrap_or(u8::MAX)
     }
 }
@@ -58,7 +58,7 @@ pub(super) struct Use {
 }
 
 impl Use {
-    pub fn count_at(self, clock: Clock) -> u8 {
+    pub(crate) fn count_at(self, clock: Clock) -> u8 {
         self.count.saturating_sub(clock.decay(self.idle_seconds))
     }
 
@@ -192,12 +192,12 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.segments.iter().map(Vec::len).sum::<usize>() * size_of::<Bucket>()
     }
 
     /// Follows the number of keys. Each call shrinks at most one segment.
-    pub fn fit(&mut self, keys: usize) {
+    pub(crate) fn fit(&mut self, keys: usize) {
         self.max_len = keys.div_ceil(SEGMENTS * KEYS_PER_BUCKET).max(BUCKETS_MIN);
         (self.moved_buckets, self.next_to_shrink) = (0, (self.next_to_shrink + 1) % SEGMENTS);
         if self.len_of(self.next_to_shrink) > 2 * self.max_len {
@@ -205,7 +205,7 @@ impl Table {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.segments = Vec::new();
     }
 
@@ -248,12 +248,12 @@ impl Table {
         self.bucket(hash)?.slots.iter().find(|slot| slot.hash == hash)
     }
 
-    pub fn get(&self, hash: u64) -> Option<Use> {
+    pub(crate) fn get(&self, hash: u64) -> Option<Use> {
         self.slot(hash).map(|slot| slot.get(self.clock))
     }
 
     /// For how long the key has certainly not been used. `None` if it never was.
-    pub fn idle_seconds(&self, hash: u64) -> Option<u32> {
+    pub(crate) fn idle_seconds(&self, hash: u64) -> Option<u32> {
         let dropped_at = self
             .bucket(hash)?
             .dropped_at
@@ -263,7 +263,7 @@ impl Table {
         Some(self.clock.minus(second))
     }
 
-    pub fn set(&mut self, hash: u64, used: Use) {
+    pub(crate) fn set(&mut self, hash: u64, used: Use) {
         let (record, clock) = (Slot::new(hash, used, self.clock), self.clock);
         if let Some(slot) = self.bucket_mut(hash).and_then(|bucket| bucket.slot_mut(hash)) {
             *slot = record;
@@ -284,20 +284,20 @@ impl Table {
         }
     }
 
-    pub fn remove(&mut self, hash: u64) {
+    pub(crate) fn remove(&mut self, hash: u64) {
         if let Some(slot) = self.bucket_mut(hash).and_then(|bucket| bucket.slot_mut(hash)) {
             *slot = Slot::default();
         }
     }
 
     /// Appends the record of this hash, if there is one.
-    pub fn encode(&self, hash: u64, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, hash: u64, out: &mut Vec<u8>) {
         if let Some(slot) = self.slot(hash) {
             slot.encode(self.clock, out);
         }
     }
 
-    pub fn encode_segment(&self, segment: u8, out: &mut Vec<u8>) {
+    pub(crate) fn encode_segment(&self, segment: u8, out: &mut Vec<u8>) {
         let buckets = self.segments.get(usize::from(segment)).into_iter().flatten();
         buckets
             .flat_map(Bucket::records)
@@ -305,7 +305,7 @@ impl Table {
     }
 
     /// Adds the records that another member has encoded.
-    pub fn merge(&mut self, records: &[u8]) {
+    pub(crate) fn merge(&mut self, records: &[u8]) {
         let clock = self.clock;
         let (records, _) = records.as_chunks();
         let records = records.iter().map(|record| Slot::decode(record, clock));
@@ -319,7 +319,7 @@ impl Table {
     }
 
     /// The same for whole segments. Their records are in order, and would overflow the buckets of a growing segment.
-    pub fn merge_segments(&mut self, records: &[u8]) {
+    pub(crate) fn merge_segments(&mut self, records: &[u8]) {
         let segment = |record: &[u8; 16]| segment_of(Slot::decode(record, Clock::default()).hash);
         for run in records
             .as_chunks()

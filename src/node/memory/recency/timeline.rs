@@ -10,7 +10,7 @@ const ERROR_ONE_IN: u32 = 64;
 pub(super) struct Timeline(Vec<Clock>);
 
 impl Timeline {
-    pub fn mark(&mut self, now: Clock) {
+    pub(crate) fn mark(&mut self, now: Clock) {
         match self.0.last_mut() {
             Some(last) if last.applied == now.applied => {}
             Some(last) if last.second == now.second => *last = now,
@@ -31,7 +31,7 @@ impl Timeline {
     }
 
     /// At least this many seconds have passed since the entry was applied.
-    pub fn age_seconds(&self, index: u64, now: Clock) -> u32 {
+    pub(crate) fn age_seconds(&self, index: u64, now: Clock) -> u32 {
         let mark = self.0.get(self.0.partition_point(|mark| mark.applied < index));
         mark.map_or(0, |mark| now.second.saturating_sub(mark.second))
     }

@@ -8,14 +8,14 @@ use crate::node::context::Context;
 /// The error for a write that there is no space for. A follower leaves that decision to the leader, and a leader that
 /// is transferring leadership leaves it to its successor.
 #[inline]
-pub fn disk_error(cx: &Context, space: &Space, write: &Write) -> Option<Reply> {
+pub(crate) fn disk_error(cx: &Context, space: &Space, write: &Write) -> Option<Reply> {
     let is_short = space.is_gone() || space.is_read_only(cx) && !cx.raft.is_transferring();
     (is_short && !may_use_reserve(cx, space, write)).then(|| space.error())
 }
 
 /// Fails if an oversized entry could use up the disk's reserve at once.
 #[inline]
-pub fn check_space(cx: &Context, space: &Space, entry_bytes: usize) -> Result<(), Reply> {
+pub(crate) fn check_space(cx: &Context, space: &Space, entry_bytes: usize) -> Result<(), Reply> {
     let available = space.free_bytes().saturating_sub(cx.options.min_free_space_bytes);
     if entry_bytes > REPLY_MAX_BYTES && entry_bytes as u64 > available / 2 {
         let text =

@@ -24,7 +24,7 @@ const RECOVERY_MS: u64 = 1500;
 
 /// The last eviction that this leader knows of.
 #[derive(Debug, Default)]
-pub struct Eviction {
+pub(crate) struct Eviction {
     /// A term begins as if with an eviction, because the leader before may just have proposed one.
     entry: EntryId,
     is_squeezed: bool,
@@ -39,7 +39,7 @@ pub struct Eviction {
 impl Eviction {
     /// Proposes an eviction if one is needed and none is in flight. `reserved` is the growth from the writes in flight,
     /// and `next` the first write that waits.
-    pub fn advance<C>(
+    pub(crate) fn advance<C>(
         &mut self,
         cx: &mut OpenLog,
         recency: &Recency,
@@ -120,7 +120,7 @@ impl Eviction {
 
     /// The `max_memory` that the next write must stay within.
     #[inline]
-    pub fn limit(&self, cx: &Context) -> MaxMemory {
+    pub(crate) fn limit(&self, cx: &Context) -> MaxMemory {
         let max = cx.max_memory();
         MaxMemory {
             bytes: max.bytes.max(self.interim_bytes(cx)),
@@ -129,12 +129,17 @@ impl Eviction {
     }
 
     #[inline]
-    pub fn on_admitted(&mut self, growth: u64) {
+    pub(crate) fn on_admitted(&mut self, growth: u64) {
         self.interim_bytes = self.interim_bytes.saturating_sub(growth);
     }
 
     /// If a write should wait for an eviction, returns its growth. It does not if it would be rejected anyway.
-    pub fn awaited_growth<C>(&self, cx: &Context, reserved: u64, proposal: &Proposal<C>) -> Option<u64> {
+    pub(crate) fn awaited_growth<C>(
+        &self,
+        cx: &Context,
+        reserved: u64,
+        proposal: &Proposal<C>,
+    ) -> Option<u64> {
         let write = &proposal.write;
         if write.mutation().is_oversized() {
             // Its cost takes too long to compute. Its effects are admitted like those of a script.
@@ -201,7 +206,7 @@ impl Eviction {
 
     /// Whether the growth would fit after an eviction. An empty cache counts while writes are in flight, because a
     /// pipeline can fill it before its first write is applied.
-    pub fn can_make_space(&self, cx: &Context, write: &Write, growth: u64, reserved: u64) -> bool {
+    pub(crate) fn can_make_space(&self, cx: &Context, write: &Write, growth: u64, reserved: u64) -> bool {
         let stays_full = is_any_full(cx)
             && self.entry.term == cx.raft.term()
             && self.recovery_end <= cx.now.ticks
@@ -222,13 +227,13 @@ impl Eviction {
 
 /// A limit on the state.
 #[derive(Clone, Copy, Debug)]
-pub enum Bound {
+pub(crate) enum Bound {
     MaxMemory,
     Resident,
 }
 
 /// The limit whose target a write to a cache exceeds alone. The leader would evict every key, and then the new one.
-pub fn outgrown_limit(cx: &Context, write: &Write) -> Option<Bound> {
+pub(crate) fn outgrown_limit(cx: &Context, write: &Write) -> Option<Bound> {
     if !cx.store.may_evict_from(write.database()) {
         return None;
     }

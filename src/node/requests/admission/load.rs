@@ -7,7 +7,7 @@ use crate::raft::Ticks;
 
 /// The error for a peer's request if this node cannot take another.
 #[inline]
-pub fn capacity_error(cx: &Context, pending: usize) -> Option<Reply> {
+pub(crate) fn capacity_error(cx: &Context, pending: usize) -> Option<Reply> {
     let text = "too many requests are pending on the leader; nothing was done, try again later";
     (pending >= cx.options.max_pending).then(|| Reply::error(Code::Busy, text))
 }
@@ -15,7 +15,7 @@ pub fn capacity_error(cx: &Context, pending: usize) -> Option<Reply> {
 /// A leader rejects writes while its oldest one has used half of its timeout. Under overload, every write would
 /// otherwise complete too late, and none be acknowledged.
 #[inline]
-pub fn overload_error<C>(cx: &Context, own: &OwnWrites, router: &mut Router<C>) -> Option<Reply> {
+pub(crate) fn overload_error<C>(cx: &Context, own: &OwnWrites, router: &mut Router<C>) -> Option<Reply> {
     let timeout_ms = cx.options.request_timeout_ms;
     let is_late = |deadline: Ticks| deadline <= cx.overdue().after(timeout_ms / 2);
     let is_overloaded = cx.raft.is_leader()

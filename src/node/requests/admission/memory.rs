@@ -35,7 +35,7 @@ const MEASURE_MS: u64 = 20;
 
 /// What a write needs until it is applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Demand {
+pub(crate) struct Demand {
     /// What it may add to the data; 0 if no limit applies to it.
     pub growth_bytes: u64,
     /// See [`unchecked_growth`].
@@ -46,7 +46,7 @@ pub struct Demand {
 
 /// The demands of the writes in flight. Bounded by the number of those writes.
 #[derive(Debug)]
-pub struct ReservedMemory {
+pub(crate) struct ReservedMemory {
     /// With the index and the retry id.
     writes: VecDeque<(Index, Demand, Option<u64>)>,
     growth_bytes: u64,
@@ -96,7 +96,7 @@ impl Full {
 }
 
 impl ReservedMemory {
-    pub fn new(ledger: &Arc<Ledger>) -> ReservedMemory {
+    pub(crate) fn new(ledger: &Arc<Ledger>) -> ReservedMemory {
         ReservedMemory {
             writes: VecDeque::new(),
             growth_bytes: 0,
@@ -111,12 +111,12 @@ impl ReservedMemory {
         }
     }
 
-    pub fn growth_bytes(&self) -> u64 {
+    pub(crate) fn growth_bytes(&self) -> u64 {
         self.growth_bytes
     }
 
     #[inline]
-    pub fn proposed(&mut self, index: Index, demand: Demand, retry_id: Option<u64>) {
+    pub(crate) fn proposed(&mut self, index: Index, demand: Demand, retry_id: Option<u64>) {
         if demand != Demand::default() || retry_id.is_some() {
             self.writes.push_back((index, demand, retry_id));
             self.growth_bytes += demand.growth_bytes;
@@ -128,7 +128,7 @@ impl ReservedMemory {
 
     /// Releases the reservations up to this index, whichever entries were applied there.
     #[inline]
-    pub fn applied(&mut self, index: Index) {
+    pub(crate) fn applied(&mut self, index: Index) {
         while let Some(&(proposed, demand, _)) = self.writes.front()
             && proposed <= index
         {
@@ -139,7 +139,7 @@ impl ReservedMemory {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.applied(Index(u64::MAX));
         self.full = None;
     }
@@ -150,7 +150,7 @@ impl ReservedMemory {
 
     /// Whether only applying the writes in flight shows if the data is within `max`, and this write may add to it.
     #[inline]
-    pub fn awaits_growth(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
+    pub(crate) fn awaits_growth(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
         if self.unchecked_bytes == 0 {
             return false;
         }
@@ -161,7 +161,7 @@ impl ReservedMemory {
 
     /// Whether the write may find no memory, and only applying the entries in flight shows if it is a retry.
     #[inline]
-    pub fn awaits_earlier_attempt(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
+    pub(crate) fn awaits_earlier_attempt(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
         let may_exceed = |cost| {
             let growth = expected_growth(cx, write, cost);
             let total = self.growth_bytes.saturating_add(growth);
@@ -175,7 +175,7 @@ impl ReservedMemory {
 
     /// Whether `maxmemory` may reject this write, unless the entries in flight free enough.
     #[inline]
-    pub fn depends_on_log(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
+    pub(crate) fn depends_on_log(&self, cx: &Context, eviction: &Eviction, write: &Write) -> bool {
         let max = cx.store.eviction().max_memory;
         max.bytes > 0
             && max.used_bytes(&cx.store) > max.bytes
@@ -186,12 +186,12 @@ impl ReservedMemory {
 
     /// See [`may_lack_room`].
     #[inline]
-    pub fn may_lack_room(&self, cx: &Context, write: &Write) -> bool {
+    pub(crate) fn may_lack_room(&self, cx: &Context, write: &Write) -> bool {
         may_lack_room(&cx.store, write, self.unchecked_bytes) && may_add_data(cx, write)
     }
 
     /// `store` is the state after the last entry.
-    pub fn measure_end_of_log(&mut self, cx: &Context, store: &Store) {
+    pub(crate) fn measure_end_of_log(&mut self, cx: &Context, store: &Store) {
         let max = store.eviction().max_memory;
         let fits = max.bytes > 0 && max.used_bytes(store) <= max.bytes;
         self.fits_after = fits.then(|| cx.raft.log().last());
@@ -199,7 +199,7 @@ impl ReservedMemory {
 
     /// The peak of a write that builds a result. A short command such as `SUNIONSTORE` can allocate hundreds of
     /// megabytes. Estimates are too rough to reject it by, so they only make later writes wait.
-    pub fn result_bytes(&mut self, cx: &Context, write: &Write) -> u64 {
+    pub(crate) fn result_bytes(&mut self, cx: &Context, write: &Write) -> u64 {
         let Some(allocation_bytes) = cx.allocation_bytes() else {
             return 0;
         };
@@ -218,7 +218,7 @@ impl ReservedMemory {
 
     /// Once the entries in flight exceed their share, later writes wait until those are applied and measured.
     #[inline]
-    pub fn pause(&mut self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn pause(&mut self, cx: &Context) -> Option<Ticks> {
         if self.entries.bytes() > 0 && Some(self.entries.bytes()) > cx.allocation_bytes() {
             self.paused_until = cx.now.ticks.after(MEASURE_MS);
         }
@@ -228,7 +228,7 @@ impl ReservedMemory {
     /// Returns what the write needs, or the error that rejects it. `cost` is from [`limited_cost`], and
     /// `evicted_bytes` were evicted for it.
     #[inline]
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         cx: &Context,
         write: &Write,
@@ -331,7 +331,7 @@ impl ReservedMemory {
     /// Whether to leave further writes to the next iteration: the checks have done as much work as applying may, or
     /// memory is scarce and the write is large, so that the next is paced behind it.
     #[inline]
-    pub fn should_yield(&mut self, cx: &Context, write: &Write) -> bool {
+    pub(crate) fn should_yield(&mut self, cx: &Context, write: &Write) -> bool {
         let is_due = self.read_work > cx.options.apply_written_bytes;
         if is_due {
             self.read_work = 0;
@@ -437,7 +437,7 @@ fn max_memory_text(cx: &Context) -> &'static str {
 
 /// What the leader reserves for a write, and evicts before it.
 #[inline]
-pub fn expected_growth(cx: &Context, write: &Write, cost: Cost) -> u64 {
+pub(crate) fn expected_growth(cx: &Context, write: &Write, cost: Cost) -> u64 {
     let (growth, mutation) = (cost.growth as u64, write.mutation());
     if may_exceed_strict_limit(cx, cost) {
         return growth.min(mutation.size_hint() as u64);
@@ -458,7 +458,7 @@ pub fn expected_growth(cx: &Context, write: &Write, cost: Cost) -> u64 {
 
 /// The part of a growth that counts against the limit on the data before it is applied.
 #[inline]
-pub fn counted_growth(cx: &Context, growth: u64) -> u64 {
+pub(crate) fn counted_growth(cx: &Context, growth: u64) -> u64 {
     if cx.has_strict_limit() { growth } else { 0 }
 }
 
@@ -521,7 +521,7 @@ fn is_padded_transaction(cx: &Context, write: &Write) -> bool {
 
 /// Whether the entries of earlier leaders, whose growth is unknown, could use up what the write is granted.
 #[inline]
-pub fn awaits_earlier_terms(cx: &Context, write: &Write) -> bool {
+pub(crate) fn awaits_earlier_terms(cx: &Context, write: &Write) -> bool {
     is_padded_transaction(cx, write) && !cx.has_applied_in_term() && cx.allocation_bytes().is_some()
 }
 
@@ -576,7 +576,7 @@ fn check_peak(cx: &Context, write: &Write, evicted_bytes: u64) -> Result<u64, Re
 
 /// Fails if a transaction needs an allocation limit that its own elements exceed.
 #[inline]
-pub fn check_allocation(cx: &Context, write: &Write) -> Result<(), Reply> {
+pub(crate) fn check_allocation(cx: &Context, write: &Write) -> Result<(), Reply> {
     let mutation = write.mutation();
     if !mutation.steps().is_empty()
         && let Some(bytes) = cx.allocation_bytes()
@@ -592,7 +592,7 @@ pub fn check_allocation(cx: &Context, write: &Write) -> Result<(), Reply> {
 /// Whether a large write should wait for memory that is about to be freed. Later writes wait too, so it does not wait
 /// for other requests, which may be behind it.
 #[inline]
-pub fn awaits_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
+pub(crate) fn awaits_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
     if cx.memory.is_unsettled() && needs_unsettled_memory(cx, proposal) {
         return true;
     }
@@ -620,7 +620,7 @@ fn needs_unsettled_memory<C>(cx: &Context, proposal: &Proposal<C>) -> bool {
 
 /// Whether only applying the write shows how much memory it takes. A script's effects were checked when it ran.
 #[inline]
-pub fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
+pub(crate) fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
     let is_estimate = cost.is_some_and(Cost::is_estimate);
     match mutation {
         Mutation::Set(_) => false,
@@ -632,7 +632,7 @@ pub fn builds_result(mutation: &Mutation, cost: Option<Cost>) -> bool {
 
 /// What a write costs, or `None` if no limit on memory applies to it.
 #[inline]
-pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
+pub(crate) fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
     let has_limit = cx.max_memory().bytes > 0;
     (has_limit || threatens_resident_limit(cx, write))
         .then(|| write.cost(&cx.store, !has_limit || is_next(cx)))
@@ -641,7 +641,7 @@ pub fn limited_cost(cx: &Context, write: &Write) -> Option<Cost> {
 /// The write with the limits that every node checks when it applies it, or `None` if it needs none. `cost` is from
 /// [`limited_cost`], and `builds_result` says that only applying the write shows how much it stores.
 #[inline]
-pub fn with_limits(
+pub(crate) fn with_limits(
     cx: &Context,
     write: &Write,
     cost: Option<Cost>,
@@ -670,7 +670,7 @@ pub fn with_limits(
 /// Whether a write is checked against the limit on resident memory. Far from that limit, most are not: what a command
 /// carries is in memory already, and the estimate for a stored result can be many times its real size.
 #[inline]
-pub fn threatens_resident_limit(cx: &Context, write: &Write) -> bool {
+pub(crate) fn threatens_resident_limit(cx: &Context, write: &Write) -> bool {
     cx.is_memory_scarce() || write.mutation().amplifies() || is_padded_transaction(cx, write)
 }
 

@@ -36,16 +36,16 @@ use crate::node::memory::{Ledger, Recency};
 use crate::raft::{EntryId, Index, ProposeError, Ticks};
 use crate::wire::member::WriteDelay;
 use disk::check_space;
-pub use disk::disk_error;
+pub(crate) use disk::disk_error;
 use eviction::Eviction;
-pub use load::{capacity_error, overload_error};
-pub use memory::awaits_memory;
+pub(crate) use load::{capacity_error, overload_error};
+pub(crate) use memory::awaits_memory;
 use memory::{ReservedMemory, awaits_earlier_terms, builds_result, limited_cost, with_limits};
 use room::{exceeds_room, room_bytes};
 
 /// The leader's account of the writes that it has admitted. Only it pauses writes.
 #[derive(Debug)]
-pub struct Admission {
+pub(crate) struct Admission {
     memory: ReservedMemory,
     eviction: Eviction,
     pause_reason: WriteDelay,
@@ -54,7 +54,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub fn new(ledger: &Arc<Ledger>) -> Self {
+    pub(crate) fn new(ledger: &Arc<Ledger>) -> Self {
         Admission {
             memory: ReservedMemory::new(ledger),
             eviction: Eviction::default(),
@@ -65,13 +65,13 @@ impl Admission {
 
     /// Why writes are paused, if they are.
     #[inline]
-    pub fn pause_reason(&self) -> WriteDelay {
+    pub(crate) fn pause_reason(&self) -> WriteDelay {
         self.pause_reason
     }
 
     /// Whether the write should wait until the leader has evicted keys for it.
     #[inline]
-    pub fn awaits_eviction<C>(&self, cx: &Context, proposal: &Proposal<C>) -> bool {
+    pub(crate) fn awaits_eviction<C>(&self, cx: &Context, proposal: &Proposal<C>) -> bool {
         let reserved = self.memory.growth_bytes();
         awaits_earlier_terms(cx, &proposal.write)
             || cx.store.has_cache() && self.eviction.awaited_growth(cx, reserved, proposal).is_some()
@@ -79,7 +79,7 @@ impl Admission {
 
     /// Whether the write should wait until the size and the outcome of the writes in flight are known.
     #[inline]
-    pub fn awaits_growth(&self, cx: &Context, write: &Write) -> bool {
+    pub(crate) fn awaits_growth(&self, cx: &Context, write: &Write) -> bool {
         self.memory.awaits_growth(cx, &self.eviction, write)
             || self.memory.awaits_earlier_attempt(cx, &self.eviction, write)
     }
@@ -87,7 +87,7 @@ impl Admission {
     /// Returns the error for a write whose data cannot fit into `maxmemory`. For one with scripts, [`Self::append`]
     /// does. `end_of_log` is called only near the limit, for the state after the last entry.
     #[inline]
-    pub fn room_error<'a>(
+    pub(crate) fn room_error<'a>(
         &mut self,
         cx: &Context,
         write: &Write,
@@ -109,18 +109,18 @@ impl Admission {
 
     /// Whether the caller should call [`Self::measure_end_of_log`] before it appends the write or runs its scripts.
     #[inline]
-    pub fn depends_on_log(&self, cx: &Context, write: &Write) -> bool {
+    pub(crate) fn depends_on_log(&self, cx: &Context, write: &Write) -> bool {
         self.memory.depends_on_log(cx, &self.eviction, write)
     }
 
     /// Lets the next entry pass `maxmemory` if `store`, the state after the last one, is within it.
-    pub fn measure_end_of_log(&mut self, cx: &Context, store: &Store) {
+    pub(crate) fn measure_end_of_log(&mut self, cx: &Context, store: &Store) {
         self.memory.measure_end_of_log(cx, store);
     }
 
     /// Proposes an eviction if memory is short, also for the `next` write.
     #[inline]
-    pub fn evict<C>(&mut self, cx: &mut OpenLog, recency: &Recency, next: Option<&mut Proposal<C>>) {
+    pub(crate) fn evict<C>(&mut self, cx: &mut OpenLog, recency: &Recency, next: Option<&mut Proposal<C>>) {
         if cx.store.has_cache() {
             self.eviction
                 .advance(cx, recency, self.memory.growth_bytes(), next);
@@ -128,7 +128,7 @@ impl Admission {
     }
 
     /// Whether the disk and the memory permit a small write. It reserves nothing.
-    pub fn admits(&mut self, cx: &Context, space: &Space, write: &Write) -> bool {
+    pub(crate) fn admits(&mut self, cx: &Context, space: &Space, write: &Write) -> bool {
         let (error, cost) = (
             disk_error(cx, space, write).or_else(|| unassigned_error(cx)),
             limited_cost(cx, write),
@@ -139,7 +139,7 @@ impl Admission {
     /// Appends a write if every limit permits it. Returns `None` if it has to wait for the next leader.
     /// `write` is that of the proposal, or its effects. `encoded` is the entry, if a worker has made it already.
     #[inline]
-    pub fn append<C>(
+    pub(crate) fn append<C>(
         &mut self,
         cx: &mut OpenLog,
         space: &Space,
@@ -201,17 +201,17 @@ impl Admission {
 
     /// Releases what was reserved for the entries up to this index.
     #[inline]
-    pub fn on_applied(&mut self, index: Index) {
+    pub(crate) fn on_applied(&mut self, index: Index) {
         self.memory.applied(index);
     }
 
     /// Releases all reservations, because a former leader's entries may have been truncated.
-    pub fn on_following(&mut self) {
+    pub(crate) fn on_following(&mut self) {
         self.memory.clear();
     }
 
     /// Sets the pause for the next iteration to the longest that a resource needs. `of_log` is that of the log.
-    pub fn end_iteration(&mut self, cx: &mut Context, of_log: Option<(Ticks, WriteDelay)>) {
+    pub(crate) fn end_iteration(&mut self, cx: &mut Context, of_log: Option<(Ticks, WriteDelay)>) {
         let of_entries = self.memory.pause(cx).zip(Some(WriteDelay::Memory));
         let pause = of_log
             .into_iter()

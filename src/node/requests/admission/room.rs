@@ -12,7 +12,7 @@ use crate::node::memory::eviction_target;
 
 /// Whether the request may exceed its room once the writes in flight have added up to `in_flight_bytes`.
 #[inline]
-pub fn may_lack_room(store: &Store, write: &Write, in_flight_bytes: u64) -> bool {
+pub(crate) fn may_lack_room(store: &Store, write: &Write, in_flight_bytes: u64) -> bool {
     let max = store.eviction().max_memory;
     if max.bytes == 0 {
         return false;
@@ -23,7 +23,7 @@ pub fn may_lack_room(store: &Store, write: &Write, in_flight_bytes: u64) -> bool
 }
 
 /// What the write could store if the whole cache were evicted. `None` if there is no limit, or it is exceeded anyway.
-pub fn room_bytes(store: &Store, write: &Write) -> Option<u64> {
+pub(crate) fn room_bytes(store: &Store, write: &Write) -> Option<u64> {
     let max = Some(store.eviction().max_memory).filter(|max| max.bytes > 0)?;
     let kept_bytes = (max.used_bytes(store)).saturating_sub(store.cache_size().counted_bytes);
     let room = max.bytes.checked_sub(kept_bytes)?;
@@ -35,7 +35,7 @@ pub fn room_bytes(store: &Store, write: &Write) -> Option<u64> {
 
 /// Whether a write without scripts, or the effects of one with them, must be rejected.
 #[cold]
-pub fn exceeds_room(cx: &Context, store: &Store, write: &Write, room: u64) -> bool {
+pub(crate) fn exceeds_room(cx: &Context, store: &Store, write: &Write, room: u64) -> bool {
     let (db, mutation) = (write.db(store), write.mutation());
     let growth = match mutation.is_effects() {
         true => mutation.growth(db, true),

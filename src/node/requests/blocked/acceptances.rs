@@ -113,12 +113,12 @@ pub(super) fn unconfirmed_acceptance() -> Reply {
 
 impl Blocked {
     /// The number of commands that may take effect at any moment. A node that shuts down waits for them.
-    pub fn accepting(&self) -> usize {
+    pub(crate) fn accepting(&self) -> usize {
         self.acceptances.open.len()
     }
 
     /// Removes the new acceptances of the clients of proxies. No call may carry them to another leader.
-    pub fn take_linked_acceptances(&mut self) -> Vec<(OfferId, Arc<Note>)> {
+    pub(crate) fn take_linked_acceptances(&mut self) -> Vec<(OfferId, Arc<Note>)> {
         let (own, mut linked) = (&mut self.acceptances, Vec::new());
         own.unsent.retain(|number| {
             let Some(note) = self.waiters.get(number).and_then(|waiter| waiter.command.note()) else {
@@ -131,7 +131,7 @@ impl Blocked {
     }
 
     /// Where the reply to the entry that settles this offer must go, if this node has accepted it.
-    pub fn on_taken(&mut self, store: &Store, offer: OfferId) -> Option<Local> {
+    pub(crate) fn on_taken(&mut self, store: &Store, offer: OfferId) -> Option<Local> {
         let ticket = offer.waiter.number;
         let own = &mut self.acceptances;
         let open = own.open.get(&ticket).map(|acceptance| acceptance.offer);
@@ -162,12 +162,12 @@ impl Blocked {
     }
 
     /// Call it before the first entry of a term is applied. No entry of an earlier term can follow.
-    pub fn on_applied_term(&mut self) {
+    pub(crate) fn on_applied_term(&mut self) {
         self.reconcile_soon();
     }
 
     /// Call it when a snapshot has replaced the state. It may contain the entries that settled the offers.
-    pub fn on_replaced(&mut self, store: &Store) {
+    pub(crate) fn on_replaced(&mut self, store: &Store) {
         let open = self.acceptances.open.iter();
         let gone = open.filter(|(_, acceptance)| !store.waiters().is_open(acceptance.offer));
         for number in gone.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -177,14 +177,14 @@ impl Blocked {
         self.reconcile_soon();
     }
 
-    pub fn acceptance_deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn acceptance_deadline(&self, cx: &Context) -> Option<Ticks> {
         let (at, _) = self.acceptances.deadlines.first()?;
         Some(cx.postponed(*at))
     }
 
     /// Ends the waits that have failed, and whose acceptance has had no outcome for a request timeout. The command's
     /// own timeout ends none, because the client would miss an element that is on its way.
-    pub fn time_out_acceptances(&mut self, cx: &Context) {
+    pub(crate) fn time_out_acceptances(&mut self, cx: &Context) {
         while let Some(number) = self.acceptances.new.pop() {
             self.acceptances.set_deadline(number, cx.request_deadline());
         }

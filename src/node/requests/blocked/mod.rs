@@ -48,9 +48,9 @@ use crate::raft::{NodeId, Ticks};
 use acceptances::{Acceptances, unconfirmed_acceptance};
 use held::Held;
 use ordered::Registrations;
-pub use queues::Command;
+pub(crate) use queues::Command;
 use queues::Queues;
-pub use registrar::Registrar;
+pub(crate) use registrar::Registrar;
 
 /// The pause after a temporary error.
 const RETRY_MS: u64 = 100;
@@ -62,7 +62,7 @@ const NOTHING_POPPED: &str = "nothing was popped";
 
 /// The blocked clients. A connection has at most one blocking command at a time.
 #[derive(Debug)]
-pub struct Blocked {
+pub(crate) struct Blocked {
     /// By order of arrival. That number is also the ticket of the waiter's sync or pop.
     waiters: BTreeMap<u64, Waiter>,
     last_id: u64,
@@ -147,7 +147,7 @@ enum Phase {
 
 impl Blocked {
     /// `process` must differ between the starts of the node.
-    pub fn new(node: NodeId, process: u64) -> Blocked {
+    pub(crate) fn new(node: NodeId, process: u64) -> Blocked {
         // Bounded by the requests in flight: at most one for each waiter, and the calls that `max_pending` admits.
         let (sender, inbox) = mpsc::unbounded_channel();
         Blocked {
@@ -171,7 +171,7 @@ impl Blocked {
 
     /// Whether no client waits, and nothing is left to do for one that did.
     #[inline]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         !self.follows_entries()
             && self.queues.is_empty()
             && self.outgoing.is_empty()
@@ -180,22 +180,22 @@ impl Blocked {
 
     /// Whether [`Self::wake_readers`] must follow each entry.
     #[inline]
-    pub fn has_readers(&self) -> bool {
+    pub(crate) fn has_readers(&self) -> bool {
         self.readers > 0
     }
 
     /// Whether it must see the entries that add waiters and settle offers.
     #[inline]
-    pub fn follows_entries(&self) -> bool {
+    pub(crate) fn follows_entries(&self) -> bool {
         !self.waiters.is_empty() || self.acceptances.has_abandoned()
     }
 
     /// The number of keys that have waiters, and of those for which consumers of a group wait.
-    pub fn key_counts(&self) -> (usize, usize) {
+    pub(crate) fn key_counts(&self) -> (usize, usize) {
         self.queues.key_counts()
     }
 
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         if self.is_idle() {
             return None;
         }
@@ -207,11 +207,11 @@ impl Blocked {
     }
 
     /// Where the replies to the tasks from [`Self::take_tasks`] must go.
-    pub fn answers(&self) -> Answers {
+    pub(crate) fn answers(&self) -> Answers {
         self.sender.clone()
     }
 
-    pub fn admit(&mut self, store: &Store, now: Ticks, client: u64, command: Command, local: Local) {
+    pub(crate) fn admit(&mut self, store: &Store, now: Ticks, client: u64, command: Command, local: Local) {
         self.last_id += 1;
         let id = self.last_id;
         let (is_polling, deadline) = self.registrations.start_wait(client, now, command.timeout_ms());
@@ -266,12 +266,12 @@ impl Blocked {
     }
 
     /// Ends a client's wait with an error, or like a timeout. Returns whether the client was waiting.
-    pub fn unblock(&mut self, client: u64, error: Option<Error>) -> bool {
+    pub(crate) fn unblock(&mut self, client: u64, error: Option<Error>) -> bool {
         let id = self.by_client.get(&client).copied();
         id.is_some_and(|id| self.interrupt(id, error.map_or_else(Reply::null_array, Reply::Error)))
     }
 
-    pub fn on_link_closed(&mut self, serial: u64) {
+    pub(crate) fn on_link_closed(&mut self, serial: u64) {
         if let Some(&id) = self.by_link.get(&serial) {
             self.interrupt(id, link_closed());
         }
@@ -286,20 +286,20 @@ impl Blocked {
     }
 
     /// The ticket of the client's pop in flight, and when its command arrived.
-    pub fn pop_of(&self, client: u64) -> Option<(u64, Ticks)> {
+    pub(crate) fn pop_of(&self, client: u64) -> Option<(u64, Ticks)> {
         let (id, waiter) = self.waiters.get_key_value(self.by_client.get(&client)?)?;
         (waiter.phase == Phase::Popping).then_some((*id, waiter.arrived_at))
     }
 
     /// Ends all waits, because this node would not see an element arrive.
-    pub fn fail_all(&mut self, error: &Reply) {
+    pub(crate) fn fail_all(&mut self, error: &Reply) {
         for id in self.waiters.keys().copied().collect::<Vec<_>>() {
             self.interrupt(id, error.clone());
         }
     }
 
     /// The same on a node that is out of date.
-    pub fn fail_stale(&mut self, reason: &str) {
+    pub(crate) fn fail_stale(&mut self, reason: &str) {
         self.fail_each(|outcome| {
             Reply::error(
                 Code::ClusterDown,
@@ -323,7 +323,7 @@ impl Blocked {
     }
 
     /// Replies to all clients, for shutdown. All submitted tasks must have their replies.
-    pub fn stop(&mut self, store: &Store, now: Ticks) {
+    pub(crate) fn stop(&mut self, store: &Store, now: Ticks) {
         let error = |outcome: &str| Reply::error(Code::ReadOnly, format!("{}; {outcome}", Error::STOPPING));
         self.fail_each(error);
         self.receive(store, now);
@@ -333,7 +333,7 @@ impl Blocked {
     }
 
     /// Handles replies, changed keys and timers.
-    pub fn advance(&mut self, store: &Store, feeds: &Feeds, now: Ticks) {
+    pub(crate) fn advance(&mut self, store: &Store, feeds: &Feeds, now: Ticks) {
         feeds.with_history(|history| self.queues.notice_changes(history));
         self.receive(store, now);
         self.serve(store);
@@ -362,7 +362,7 @@ impl Blocked {
     }
 
     /// Returns the reads that the last entry has made ready. They must run before the next entry is applied.
-    pub fn wake_readers(&mut self, store: &Store, feeds: &Feeds) -> Vec<(u64, Task)> {
+    pub(crate) fn wake_readers(&mut self, store: &Store, feeds: &Feeds) -> Vec<(u64, Task)> {
         let earlier = self.outgoing.len();
         feeds.with_history(|history| self.queues.notice_changes(history));
         self.serve(store);
@@ -372,7 +372,7 @@ impl Blocked {
     }
 
     /// The tasks to submit, with their tickets.
-    pub fn take_tasks(&mut self) -> Vec<(u64, Task)> {
+    pub(crate) fn take_tasks(&mut self) -> Vec<(u64, Task)> {
         std::mem::take(&mut self.outgoing)
     }
 

@@ -157,7 +157,7 @@ impl Registrations {
 
 impl Blocked {
     /// A new leader does not know the waiters that its predecessor had deferred, and may lack its withdrawals.
-    pub fn follow(&mut self, leader: Option<(Term, NodeId)>) {
+    pub(crate) fn follow(&mut self, leader: Option<(Term, NodeId)>) {
         let own = &mut self.registrations;
         if std::mem::replace(&mut own.leader, leader) != leader {
             own.withdrawn.extend(std::mem::take(&mut own.awaited).into_keys());
@@ -173,7 +173,7 @@ impl Blocked {
     }
 
     /// The next call to the leader, and where its response must go.
-    pub fn take_changes(&mut self, now: Ticks) -> Option<(WaiterChanges, Local)> {
+    pub(crate) fn take_changes(&mut self, now: Ticks) -> Option<(WaiterChanges, Local)> {
         let own = &mut self.registrations;
         let is_unchanged = own.arrived.is_empty() && own.withdrawn.is_empty() && own.cancelled.is_empty();
         if is_unchanged && !self.acceptances.has_unsent() {
@@ -361,7 +361,7 @@ impl Blocked {
 
     /// Call it right after the entry that has added these waiters. Their waits began in this state, so a key that gets
     /// another type later is no error.
-    pub fn on_added(&mut self, store: &Store, added: &[kv::Waiter]) {
+    pub(crate) fn on_added(&mut self, store: &Store, added: &[kv::Waiter]) {
         for id in added.iter().map(|waiter| waiter.id) {
             if id == self.registrations.id(id.number)
                 && let Some(waiter) = self.waiters.get_mut(&id.number)

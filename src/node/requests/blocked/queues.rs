@@ -14,7 +14,7 @@ pub(super) const CALL_BYTES: usize = APPLY_WRITTEN_BYTES as usize / 8;
 
 /// A blocking command, and the database that it waits in.
 #[derive(Debug)]
-pub struct Command {
+pub(crate) struct Command {
     pub db: DbIndex,
     pub op: Arc<dyn Blocking>,
     pub permit: Option<Arc<dyn Permit>>,
@@ -26,7 +26,7 @@ pub struct Command {
 }
 
 impl Command {
-    pub fn note(&self) -> Option<Arc<Note>> {
+    pub(crate) fn note(&self) -> Option<Arc<Note>> {
         self.link.as_ref().map(|wait| Arc::clone(&wait.note))
     }
 
@@ -44,7 +44,7 @@ impl Command {
     }
 
     /// Whether it takes elements, and fits into a call to the leader.
-    pub fn can_be_ordered(op: &dyn Blocking) -> bool {
+    pub(crate) fn can_be_ordered(op: &dyn Blocking) -> bool {
         let fits = |pool: Pool| op.size_hint() + pool.name().len() * op.sources().len() <= CALL_BYTES;
         op.consumes().is_some_and(|taken| fits(taken.pool))
     }

@@ -39,7 +39,7 @@ const RETRY_MS: u64 = 20;
 const RANKS_PER_MS: u64 = 1 << 16;
 
 #[derive(Debug, Default)]
-pub struct Registrar {
+pub(crate) struct Registrar {
     deferred: Option<Deferred>,
     last_rank: u64,
     not_before: Ticks,
@@ -126,13 +126,13 @@ impl Deferred {
 impl Registrar {
     /// Whether [`Self::advance`] has nothing to do.
     #[inline]
-    pub fn is_idle(&self, cx: &Context) -> bool {
+    pub(crate) fn is_idle(&self, cx: &Context) -> bool {
         self.deferred.is_none() && cx.store.waiters().is_empty() && self.takings.is_idle()
     }
 
     /// Call it in each iteration, and before each write.
     #[inline]
-    pub fn follow(&mut self, cx: &Context) {
+    pub(crate) fn follow(&mut self, cx: &Context) {
         if let Some(leader) = cx.raft.leader()
             && let Some(previous) = self
                 .last_leader
@@ -157,20 +157,20 @@ impl Registrar {
     }
 
     /// Accepts an offer for a link of this node.
-    pub fn accept_for_link(&mut self, cx: &Context, id: OfferId, note: Arc<Note>) {
+    pub(crate) fn accept_for_link(&mut self, cx: &Context, id: OfferId, note: Arc<Note>) {
         self.takings.accept_with_note(cx, id, note);
         self.slow_nodes
             .on_accepted(id.waiter.node, id.index, cx.now.ticks);
     }
 
     #[inline]
-    pub fn has_deferred(&self) -> bool {
+    pub(crate) fn has_deferred(&self) -> bool {
         self.deferred.is_some()
     }
 
     /// Whether all deferred changes are those of polling waiters, which a write without an effect may precede.
     #[inline]
-    pub fn defers_only_polls(&self) -> bool {
+    pub(crate) fn defers_only_polls(&self) -> bool {
         let can_wait = |deferred: &Deferred| {
             deferred.due.is_none() && deferred.evicted.is_empty() && deferred.cancelled.is_empty()
         };
@@ -178,18 +178,23 @@ impl Registrar {
     }
 
     /// The nodes that have recently been slow to accept their offers.
-    pub fn slow_nodes(&self, now: Ticks) -> Vec<u64> {
+    pub(crate) fn slow_nodes(&self, now: Ticks) -> Vec<u64> {
         self.slow_nodes.list(now)
     }
 
     /// Heartbeats wake the leader often enough for the other timers.
-    pub fn deadline(&self) -> Option<Ticks> {
+    pub(crate) fn deadline(&self) -> Option<Ticks> {
         Some(self.deferred.as_ref()?.due?.max(self.not_before))
     }
 
     /// Replies with the end of the log. A waiter that has left gets no offer after that index. The reply is a
     /// null if that is not certain, as when a running script is logged first.
-    pub fn on_changes(&mut self, cx: &Context, changes: WaiterChanges, is_script_running: bool) -> Reply {
+    pub(crate) fn on_changes(
+        &mut self,
+        cx: &Context,
+        changes: WaiterChanges,
+        is_script_running: bool,
+    ) -> Reply {
         let sender = changes.arrived.first().map(|arrival| arrival.waiter.id.node);
         if sender.is_some_and(|node| self.is_behind(cx, node)) {
             let arrived = Vec::new();
@@ -274,7 +279,7 @@ impl Registrar {
     }
 
     /// Evicts the nodes that have failed, and logs the changes that cannot wait for a write.
-    pub fn advance(&mut self, cx: &mut OpenLog, space: &Space, is_connected: impl Fn(NodeId) -> bool) {
+    pub(crate) fn advance(&mut self, cx: &mut OpenLog, space: &Space, is_connected: impl Fn(NodeId) -> bool) {
         if !cx.raft.is_leader() {
             // The nodes register their waiters with the next leader.
             *self = Registrar {
@@ -305,7 +310,7 @@ impl Registrar {
     }
 
     /// Logs all deferred changes. It must precede each write.
-    pub fn flush(&mut self, cx: &mut OpenLog, space: &Space) {
+    pub(crate) fn flush(&mut self, cx: &mut OpenLog, space: &Space) {
         self.deferred
             .take_if(|deferred| deferred.bytes() == 0 && deferred.evicted.is_empty());
         self.log(cx, space, true);

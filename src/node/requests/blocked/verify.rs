@@ -17,7 +17,7 @@ struct Places {
 
 impl Blocked {
     /// Checks that the tables agree with each waiter's phase, and that a timer or a request will end that phase.
-    pub fn verify(&self) -> Result<(), String> {
+    pub(crate) fn verify(&self) -> Result<(), String> {
         let mut needed = self.registrations.requests();
         for (&id, waiter) in &self.waiters {
             let places = Places {

@@ -10,7 +10,7 @@ const SENDERS_MAX: usize = 4096;
 
 /// The latest stream of each sender. Its earlier streams are closed.
 #[derive(Debug, Default)]
-pub struct InboundStreams {
+pub(crate) struct InboundStreams {
     latest: BTreeMap<u64, Inbound>,
     started: u64,
 }
@@ -30,7 +30,7 @@ struct Inbound {
 
 impl InboundStreams {
     /// Records the arrival of a write. A gap closes the stream, because the missing write must go first.
-    pub fn on_write(&mut self, header: Header) {
+    pub(crate) fn on_write(&mut self, header: Header) {
         if let Some(stream) = self.enter(header.stream) {
             stream.is_open &= header.offset == stream.next_offset;
             stream.next_offset += 1;
@@ -41,7 +41,7 @@ impl InboundStreams {
     }
 
     /// Records the arrival of an expired write. That closes its stream, unless an expiry has returned it before.
-    pub fn on_expired(&mut self, header: Header) {
+    pub(crate) fn on_expired(&mut self, header: Header) {
         if let Some(stream) = self.enter(header.stream)
             && header.position >= stream.returned_before
         {
@@ -51,13 +51,13 @@ impl InboundStreams {
     }
 
     /// Closes a stream, even one whose first write is still in flight.
-    pub fn close(&mut self, id: StreamId) {
+    pub(crate) fn close(&mut self, id: StreamId) {
         if let Some(stream) = self.enter(id) {
             stream.is_open = false;
         }
     }
 
-    pub fn is_open(&self, id: StreamId) -> bool {
+    pub(crate) fn is_open(&self, id: StreamId) -> bool {
         let latest = self.latest.get(&id.sender);
         latest.is_some_and(|stream| stream.number == id.number && stream.is_open)
     }

@@ -33,7 +33,7 @@ const PINNED: u8 = 76;
 const USUAL_BYTES: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamId {
+pub(crate) struct StreamId {
     /// Identifies the sending process.
     pub sender: u64,
     /// Increases with each of its streams.
@@ -41,7 +41,7 @@ pub struct StreamId {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub(crate) struct Header {
     pub stream: StreamId,
     /// The number of earlier writes in the stream.
     pub offset: u64,
@@ -54,7 +54,7 @@ pub struct Header {
 
 /// What the leader may assume about a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WriteKind {
+pub(crate) enum WriteKind {
     /// It needs an entry.
     Logged,
     /// It needs no entry if it changes nothing. It has scripts, or its sender expects it to change nothing.
@@ -62,20 +62,20 @@ pub enum WriteKind {
 }
 
 impl WriteKind {
-    pub fn may_skip_log(self) -> bool {
+    pub(crate) fn may_skip_log(self) -> bool {
         self != WriteKind::Logged
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum StreamRequest {
+pub(crate) enum StreamRequest {
     /// An encoded [`Write`], and when it expires on the receiver's clock.
     Write(Header, Bytes, Option<Ticks>),
     Close(StreamId),
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum StreamResponse {
+pub(crate) enum StreamResponse {
     /// The write was committed at this index, in the stream's term. If it has no entry, it read the state there.
     Applied(Index, Reply),
     /// The stream has no entry after this index, and never will.
@@ -112,7 +112,7 @@ impl Header {
 
 impl StreamRequest {
     /// Returns `None` for any other request.
-    pub fn decode(mut bytes: Bytes) -> Option<StreamRequest> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Option<StreamRequest> {
         let (expires_at, kind) = match bytes.try_get_u8().ok()? {
             EXPIRING => (Some(Ticks(bytes.try_get_u64().ok()?)), bytes.try_get_u8().ok()?),
             kind => (None, kind),
@@ -152,14 +152,14 @@ impl StreamRequest {
 impl StreamResponse {
     /// The response to a write that was applied. The sender gets a very large reply when it applies the entry itself.
     #[inline]
-    pub fn for_entry(index: Index, reply: Reply) -> StreamResponse {
+    pub(crate) fn for_entry(index: Index, reply: Reply) -> StreamResponse {
         match reply.may_be_forwarded() {
             true => StreamResponse::Applied(index, reply),
             false => StreamResponse::Failed(unknown()),
         }
     }
 
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         match self {
             StreamResponse::Applied(index, reply) => {
                 let parts: [&[u8]; 3] = [&[WRITE], &index.0.to_be_bytes(), &kv::encode_reply(reply)];

@@ -34,10 +34,10 @@ mod own;
 mod parked;
 mod returns;
 
-pub use inbound::InboundStreams;
-pub use message::{Header, StreamRequest, StreamResponse, WriteKind};
-pub use own::OwnWrites;
-pub use parked::ParkedWrites;
+pub(crate) use inbound::InboundStreams;
+pub(crate) use message::{Header, StreamRequest, StreamResponse, WriteKind};
+pub(crate) use own::OwnWrites;
+pub(crate) use parked::ParkedWrites;
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ use crate::raft::{Term, Ticks};
 
 /// A write that has reached the leader.
 #[derive(Debug)]
-pub struct Proposal<C> {
+pub(crate) struct Proposal<C> {
     pub write: Arc<Write>,
     /// When it began to wait. The deadline does not show that if a large write has extended it.
     pub received_at: Ticks,
@@ -62,7 +62,12 @@ pub struct Proposal<C> {
 }
 
 impl<C> Proposal<C> {
-    pub fn new(cx: &Context, write: impl Into<Arc<Write>>, deadline: Ticks, proposer: Proposer<C>) -> Self {
+    pub(crate) fn new(
+        cx: &Context,
+        write: impl Into<Arc<Write>>,
+        deadline: Ticks,
+        proposer: Proposer<C>,
+    ) -> Self {
         Proposal {
             write: write.into(),
             received_at: cx.arrival(deadline),
@@ -74,7 +79,7 @@ impl<C> Proposal<C> {
         }
     }
 
-    pub fn of_kind(self, kind: WriteKind) -> Self {
+    pub(crate) fn of_kind(self, kind: WriteKind) -> Self {
         Proposal { kind, ..self }
     }
 }
@@ -87,7 +92,7 @@ impl<C> AsRef<Write> for Proposal<C> {
 
 /// The source of a proposal.
 #[derive(Debug)]
-pub enum Proposer<C> {
+pub(crate) enum Proposer<C> {
     /// This node's own stream, and the number of the attempt.
     Own(u64),
     /// A peer's stream of this term.
@@ -96,7 +101,7 @@ pub enum Proposer<C> {
 
 impl<C> Proposer<C> {
     /// The tag for the entry. A leader needs none for its own writes, because it knows their indexes.
-    pub fn tag(&self) -> Option<OriginTag> {
+    pub(crate) fn tag(&self) -> Option<OriginTag> {
         match self {
             Proposer::Peer(_, _, header) => Some(OriginTag {
                 sender: header.stream.sender,

@@ -22,7 +22,7 @@ const UNUSED_TICKET: u64 = 0;
 
 /// A client's write that has no reply yet.
 #[derive(Debug)]
-pub struct Pending {
+pub(crate) struct Pending {
     pub position: u64,
     pub deadline: Ticks,
     pub write: Arc<Write>,
@@ -63,7 +63,7 @@ impl AsRef<Write> for Pending {
 
 /// A write in a stream.
 #[derive(Debug)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     pub pending: Pending,
     pub since: Stamp,
     /// Also identifies the call to the leader.
@@ -109,7 +109,7 @@ enum Phase {
 }
 
 #[derive(Debug)]
-pub struct Outbound {
+pub(crate) struct Outbound {
     id: StreamId,
     term: Term,
     leader: NodeId,
@@ -134,7 +134,7 @@ struct Encoding {
 }
 
 impl Outbound {
-    pub fn new(id: StreamId, (term, leader): (Term, NodeId)) -> Outbound {
+    pub(crate) fn new(id: StreamId, (term, leader): (Term, NodeId)) -> Outbound {
         Outbound {
             id,
             term,
@@ -148,23 +148,23 @@ impl Outbound {
         }
     }
 
-    pub fn target(&self) -> (Term, NodeId) {
+    pub(crate) fn target(&self) -> (Term, NodeId) {
         (self.term, self.leader)
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.attempts.len()
     }
 
-    pub fn first(&self) -> Option<&Pending> {
+    pub(crate) fn first(&self) -> Option<&Pending> {
         self.attempts.front().map(|attempt| &attempt.pending)
     }
 
-    pub fn pending_mut(&mut self) -> impl Iterator<Item = &mut Pending> {
+    pub(crate) fn pending_mut(&mut self) -> impl Iterator<Item = &mut Pending> {
         self.attempts.iter_mut().map(|attempt| &mut attempt.pending)
     }
 
-    pub fn first_sent_at(&self) -> Option<Ticks> {
+    pub(crate) fn first_sent_at(&self) -> Option<Ticks> {
         let encoding = || self.encoding.as_ref().map(|encoding| encoding.since);
         self.attempts
             .front()
@@ -172,7 +172,7 @@ impl Outbound {
             .or_else(encoding)
     }
 
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let timeout = cx.postponed(self.first()?.deadline);
         match self.phase {
             Phase::CloseAt(at) => Some(timeout.min(at)),
@@ -180,13 +180,13 @@ impl Outbound {
         }
     }
 
-    pub fn is_open(&self, cx: &Context) -> bool {
+    pub(crate) fn is_open(&self, cx: &Context) -> bool {
         self.phase == Phase::Open && cx.leader_in_term() == Some(self.target())
     }
 
     /// Sends a write to the leader. Returns `false` if it cannot be sent now, and an error if the leader cannot take it
     /// at all.
-    pub fn forward(
+    pub(crate) fn forward(
         &mut self,
         cx: &Context,
         number: u64,
@@ -244,7 +244,7 @@ impl Outbound {
     }
 
     #[inline]
-    pub fn push(&mut self, cx: &Context, number: u64, pending: Pending) {
+    pub(crate) fn push(&mut self, cx: &Context, number: u64, pending: Pending) {
         self.next_offset += 1;
         self.attempts.push_back(Attempt {
             pending,
@@ -270,7 +270,7 @@ impl Outbound {
         }
     }
 
-    pub fn contains(&self, number: u64) -> bool {
+    pub(crate) fn contains(&self, number: u64) -> bool {
         self.find(number, |attempt| attempt.number).is_some()
     }
 
@@ -279,30 +279,30 @@ impl Outbound {
             .get_mut(self.find(number, |attempt| attempt.number)?)
     }
 
-    pub fn remove(&mut self, number: u64) -> Option<Attempt> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<Attempt> {
         self.attempts.remove(self.find(number, |attempt| attempt.number)?)
     }
 
-    pub fn on_appended(&mut self, number: u64, index: Index) {
+    pub(crate) fn on_appended(&mut self, number: u64, index: Index) {
         if let Some(attempt) = self.get_mut(number) {
             attempt.state = State::Appended(index);
         }
     }
 
-    pub fn may_skip_log(&self, number: u64) -> bool {
+    pub(crate) fn may_skip_log(&self, number: u64) -> bool {
         let found = self.find(number, |attempt| attempt.number);
         let attempt = found.and_then(|at| self.attempts.get(at));
         attempt.is_some_and(|attempt| attempt.pending.kind.may_skip_log())
     }
 
-    pub fn on_unlogged(&mut self, number: u64) {
+    pub(crate) fn on_unlogged(&mut self, number: u64) {
         if let Some(attempt) = self.get_mut(number) {
             attempt.state = State::Unlogged;
         }
     }
 
     /// Removes a write that the leader has completed.
-    pub fn on_completed(&mut self, number: u64) -> Option<Attempt> {
+    pub(crate) fn on_completed(&mut self, number: u64) -> Option<Attempt> {
         let attempt = self.remove(number)?;
         let order = if attempt.pending.kind.may_skip_log() {
             Order::Lost
@@ -328,7 +328,7 @@ impl Outbound {
     /// writes of these connections and of its own have no entry, and cannot be resent. So the skippable ones get
     /// their reply from `run`, which receives the number of the call, or else keep waiting for the leader's.
     #[cold]
-    pub fn settle_before<'a>(
+    pub(crate) fn settle_before<'a>(
         &mut self,
         position: u64,
         readers: impl Iterator<Item = &'a Answers>,
@@ -364,7 +364,7 @@ impl Outbound {
         }
     }
 
-    pub fn on_returned(&mut self, number: u64) {
+    pub(crate) fn on_returned(&mut self, number: u64) {
         if let Some(attempt) = self.get_mut(number) {
             attempt.state = State::Returned;
             if self.phase == Phase::Open {
@@ -374,13 +374,13 @@ impl Outbound {
     }
 
     /// Records that only the log can tell the outcome of a write.
-    pub fn on_doubt(&mut self, now: Ticks) {
+    pub(crate) fn on_doubt(&mut self, now: Ticks) {
         if matches!(self.phase, Phase::Open | Phase::Draining) {
             self.phase = Phase::CloseAt(now);
         }
     }
 
-    pub fn close_if_due(&mut self, cx: &mut Context, host: &mut impl Host) {
+    pub(crate) fn close_if_due(&mut self, cx: &mut Context, host: &mut impl Host) {
         if matches!(self.phase, Phase::CloseAt(at) if at <= cx.now.ticks) {
             let (call, request) = (cx.next_sequence(), self.id.encode_close());
             self.phase = match host.call(self.leader, self.term, call, request, cx.request_deadline()) {
@@ -392,7 +392,7 @@ impl Outbound {
 
     /// Requests a read index if the stream's end is in the log, or about to be. The response advances this node's
     /// commit index, which an otherwise idle leader would send only with its next heartbeat.
-    pub fn request_commit_index(&mut self, cx: &mut Context) {
+    pub(crate) fn request_commit_index(&mut self, cx: &mut Context) {
         if let Some((term, _)) = cx.leader_in_term()
             && (term > self.term || matches!(self.phase, Phase::Closed(_)))
             && term > self.requested_in
@@ -402,11 +402,11 @@ impl Outbound {
         }
     }
 
-    pub fn is_closed_by(&self, call: u64) -> bool {
+    pub(crate) fn is_closed_by(&self, call: u64) -> bool {
         self.phase == Phase::Closing(call)
     }
 
-    pub fn on_close_response(&mut self, now: Ticks, response: Option<&StreamResponse>) {
+    pub(crate) fn on_close_response(&mut self, now: Ticks, response: Option<&StreamResponse>) {
         self.phase = match response {
             Some(StreamResponse::Closed(last)) => Phase::Closed(*last),
             _ => Phase::CloseAt(now.after(RETRY_MS)),
@@ -415,7 +415,7 @@ impl Outbound {
 
     /// The position of the write that this node appended as this entry.
     #[inline]
-    pub fn appended_as(&self, id: EntryId) -> Option<u64> {
+    pub(crate) fn appended_as(&self, id: EntryId) -> Option<u64> {
         let is_skipped = |attempt: &Attempt| match attempt.state {
             State::Appended(index) => index < id.index,
             state => state == State::Unlogged,
@@ -425,7 +425,7 @@ impl Outbound {
     }
 
     #[inline]
-    pub fn on_applied(&mut self, position: u64) -> Option<Attempt> {
+    pub(crate) fn on_applied(&mut self, position: u64) -> Option<Attempt> {
         self.applied_position = Some(position);
         match self.find(position, |attempt| attempt.pending.position)? {
             0 => self.attempts.pop_front(),
@@ -433,7 +433,7 @@ impl Outbound {
         }
     }
 
-    pub fn on_snapshot_installed(&mut self, last: EntryId) {
+    pub(crate) fn on_snapshot_installed(&mut self, last: EntryId) {
         for attempt in &mut self.attempts {
             attempt.is_covered |= match attempt.state {
                 State::Sent => self.term <= last.term,
@@ -446,7 +446,7 @@ impl Outbound {
     }
 
     /// Whether no remaining write can be committed after `applied`.
-    pub fn has_ended(&self, cx: &Context, applied: EntryId) -> bool {
+    pub(crate) fn has_ended(&self, cx: &Context, applied: EntryId) -> bool {
         let are_all_returned = || {
             self.attempts
                 .iter()
@@ -458,7 +458,7 @@ impl Outbound {
     }
 
     /// Consumes a stream that has ended. Returns the writes to send again, in order, and fails the others.
-    pub fn into_retries(self, host: &mut impl Host) -> Vec<Pending> {
+    pub(crate) fn into_retries(self, host: &mut impl Host) -> Vec<Pending> {
         let mut retries = Vec::new();
         for attempt in self.attempts {
             host.cancel(attempt.number);
@@ -485,7 +485,13 @@ impl Outbound {
     }
 
     /// Fails the writes whose deadline is at most `until`.
-    pub fn time_out(&mut self, cx: &Context, until: Ticks, returns: &mut Returns, host: &mut impl Host) {
+    pub(crate) fn time_out(
+        &mut self,
+        cx: &Context,
+        until: Ticks,
+        returns: &mut Returns,
+        host: &mut impl Host,
+    ) {
         self.encoding.take_if(|encoding| encoding.deadline <= until);
         while self.first().is_some_and(|first| first.deadline <= until)
             && let Some(attempt) = self.attempts.pop_front()

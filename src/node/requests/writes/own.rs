@@ -24,7 +24,7 @@ const SLOW_BYTES_PER_MS: usize = 8 << 10;
 
 /// Numbers the writes by arrival. They take effect in the order of these positions, or not at all.
 #[derive(Debug)]
-pub struct OwnWrites {
+pub(crate) struct OwnWrites {
     /// Identifies this process in the log.
     sender: u64,
     next_position: u64,
@@ -48,7 +48,7 @@ pub struct OwnWrites {
 }
 
 impl OwnWrites {
-    pub fn new(cx: &Context) -> OwnWrites {
+    pub(crate) fn new(cx: &Context) -> OwnWrites {
         let identity = [cx.raft.id().0, cx.raft.seed(), cx.now.wall_ms];
         let sender = xxh3_64(identity.map(u64::to_le_bytes).as_flattened());
         OwnWrites {
@@ -67,23 +67,23 @@ impl OwnWrites {
         }
     }
 
-    pub fn sender(&self) -> u64 {
+    pub(crate) fn sender(&self) -> u64 {
         self.sender
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.parked.len() + self.stream.as_ref().map_or(0, Outbound::len)
     }
 
-    pub fn next_position(&self) -> u64 {
+    pub(crate) fn next_position(&self) -> u64 {
         self.next_position
     }
 
-    pub fn last_deadline(&self) -> Ticks {
+    pub(crate) fn last_deadline(&self) -> Ticks {
         self.last_deadline
     }
 
-    pub fn progress(&self) -> WriteProgress {
+    pub(crate) fn progress(&self) -> WriteProgress {
         let first = self
             .stream
             .as_ref()
@@ -95,7 +95,7 @@ impl OwnWrites {
         }
     }
 
-    pub fn deadline(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn deadline(&self, cx: &Context) -> Option<Ticks> {
         let deadlines = [
             self.stream.as_ref().and_then(|stream| stream.deadline(cx)),
             self.parked.front().map(|first| cx.postponed(first.deadline)),
@@ -106,7 +106,7 @@ impl OwnWrites {
 
     /// When the oldest write in flight was sent to the current leader.
     #[inline]
-    pub fn first_sent_at(&self, cx: &Context) -> Option<Ticks> {
+    pub(crate) fn first_sent_at(&self, cx: &Context) -> Option<Ticks> {
         self.stream
             .as_ref()
             .filter(|stream| stream.is_open(cx))?
@@ -114,18 +114,18 @@ impl OwnWrites {
     }
 
     /// The deadline of the oldest write that waits for an open stream.
-    pub fn first_parked_deadline(&self) -> Option<Ticks> {
+    pub(crate) fn first_parked_deadline(&self) -> Option<Ticks> {
         self.parked.front().map(|first| first.deadline)
     }
 
-    pub fn is_forwarded_to(&self, id: NodeId) -> bool {
+    pub(crate) fn is_forwarded_to(&self, id: NodeId) -> bool {
         self.stream.as_ref().is_some_and(|stream| stream.target().1 == id)
     }
 
     /// Accepts a new write. If this node leads, the caller must propose it.
     #[inline]
     #[must_use]
-    pub fn submit<C>(
+    pub(crate) fn submit<C>(
         &mut self,
         cx: &mut Context,
         write: Arc<Write>,
@@ -165,7 +165,7 @@ impl OwnWrites {
 
     /// Sends parked writes, up to the first that the caller must propose.
     #[must_use]
-    pub fn send_parked<C>(&mut self, cx: &mut Context, host: &mut impl Host) -> Option<Proposal<C>> {
+    pub(crate) fn send_parked<C>(&mut self, cx: &mut Context, host: &mut impl Host) -> Option<Proposal<C>> {
         while !self.parked.is_empty() && !self.holds_back(cx) && self.open_stream(cx) {
             let pending = self.parked.pop_front()?;
             if let Some(proposal) = self.send(cx, pending, host) {
@@ -182,7 +182,7 @@ impl OwnWrites {
 
     /// Fails the parked writes of a client that has given up, and returns their number. No later write of that client
     /// can be in a stream.
-    pub fn withdraw(&mut self, is_its: impl Fn(&Local) -> bool, error: &Reply) -> usize {
+    pub(crate) fn withdraw(&mut self, is_its: impl Fn(&Local) -> bool, error: &Reply) -> usize {
         let withdrawn = self.parked.extract(|pending| is_its(&pending.local));
         let count = withdrawn.len();
         withdrawn
@@ -192,7 +192,7 @@ impl OwnWrites {
     }
 
     /// The writes of a client that are in the stream, in order.
-    pub fn sent_by(&mut self, is_its: impl Fn(&Local) -> bool) -> impl Iterator<Item = &mut Pending> {
+    pub(crate) fn sent_by(&mut self, is_its: impl Fn(&Local) -> bool) -> impl Iterator<Item = &mut Pending> {
         let sent = self.stream.iter_mut().flat_map(Outbound::pending_mut);
         sent.filter(move |pending| is_its(&pending.local))
     }
@@ -250,26 +250,26 @@ impl OwnWrites {
 
     /// Whether a [`Proposal`] may still be appended.
     #[inline]
-    pub fn is_current(&self, cx: &Context, attempt: u64) -> bool {
+    pub(crate) fn is_current(&self, cx: &Context, attempt: u64) -> bool {
         self.stream
             .as_ref()
             .is_some_and(|stream| stream.is_open(cx) && stream.contains(attempt))
     }
 
     #[inline]
-    pub fn on_appended(&mut self, attempt: u64, index: Index) {
+    pub(crate) fn on_appended(&mut self, attempt: u64, index: Index) {
         if let Some(stream) = &mut self.stream {
             stream.on_appended(attempt, index);
         }
     }
 
-    pub fn may_skip_log(&self, attempt: u64) -> bool {
+    pub(crate) fn may_skip_log(&self, attempt: u64) -> bool {
         self.stream
             .as_ref()
             .is_some_and(|stream| stream.may_skip_log(attempt))
     }
 
-    pub fn on_unlogged(&mut self, attempt: u64) {
+    pub(crate) fn on_unlogged(&mut self, attempt: u64) {
         if let Some(stream) = &mut self.stream {
             stream.on_unlogged(attempt);
         }
@@ -277,13 +277,13 @@ impl OwnWrites {
 
     /// Whether a write that arrived before this position still has no reply.
     #[inline]
-    pub fn has_pending_before(&self, position: u64) -> bool {
+    pub(crate) fn has_pending_before(&self, position: u64) -> bool {
         let first = self.stream.as_ref().and_then(Outbound::first);
         first.is_some_and(|first| first.position < position)
     }
 
     /// See [`Outbound::settle_before`].
-    pub fn settle_before<'a>(
+    pub(crate) fn settle_before<'a>(
         &mut self,
         position: u64,
         readers: impl Iterator<Item = &'a Answers>,
@@ -294,27 +294,27 @@ impl OwnWrites {
         }
     }
 
-    pub fn on_returned(&mut self, attempt: u64) {
+    pub(crate) fn on_returned(&mut self, attempt: u64) {
         if let Some(stream) = &mut self.stream {
             stream.on_returned(attempt);
         }
     }
 
     /// Completes a write that was rejected or that changed nothing.
-    pub fn reply_without_entry(&mut self, attempt: u64, reply: Reply) {
+    pub(crate) fn reply_without_entry(&mut self, attempt: u64, reply: Reply) {
         if let Some(attempt) = self.stream.as_mut().and_then(|stream| stream.remove(attempt)) {
             attempt.pending.local.reply(reply);
         }
     }
 
     /// Whether [`on_response`](Self::on_response) expects the result of this call.
-    pub fn awaits(&self, call: u64) -> bool {
+    pub(crate) fn awaits(&self, call: u64) -> bool {
         self.stream
             .as_ref()
             .is_some_and(|stream| stream.contains(call) || stream.is_closed_by(call))
     }
 
-    pub fn on_response(
+    pub(crate) fn on_response(
         &mut self,
         cx: &mut Context,
         stages: &Stages,
@@ -349,7 +349,7 @@ impl OwnWrites {
 
     /// Call it before each entry is applied. Returns the entry's position if it is a write of this process.
     #[inline]
-    pub fn recognize(&mut self, id: EntryId, tag: Option<OriginTag>) -> Option<u64> {
+    pub(crate) fn recognize(&mut self, id: EntryId, tag: Option<OriginTag>) -> Option<u64> {
         self.applied = id;
         match tag {
             Some(tag) => (tag.sender == self.sender).then_some(tag.position),
@@ -359,7 +359,7 @@ impl OwnWrites {
 
     /// Returns the client that still waits for the write at this position.
     #[inline]
-    pub fn on_applied(&mut self, cx: &Context, stages: &Stages, position: u64) -> Option<Local> {
+    pub(crate) fn on_applied(&mut self, cx: &Context, stages: &Stages, position: u64) -> Option<Local> {
         let stream = self.stream.as_mut()?;
         let attempt = stream.on_applied(position)?;
         if stream.target().1 != cx.raft.id() {
@@ -368,7 +368,7 @@ impl OwnWrites {
         Some(attempt.pending.local)
     }
 
-    pub fn on_snapshot_installed(&mut self, last: EntryId) {
+    pub(crate) fn on_snapshot_installed(&mut self, last: EntryId) {
         self.applied = last;
         if let Some(stream) = &mut self.stream {
             stream.on_snapshot_installed(last);
@@ -376,14 +376,14 @@ impl OwnWrites {
     }
 
     /// Call it before Raft's output is collected, so that the request leaves in the same iteration.
-    pub fn request_commit_index(&mut self, cx: &mut Context) {
+    pub(crate) fn request_commit_index(&mut self, cx: &mut Context) {
         if let Some(stream) = &mut self.stream {
             stream.request_commit_index(cx);
         }
     }
 
     /// Parks the writes of a stream that has ended, and runs the timers.
-    pub fn advance(&mut self, cx: &mut Context, host: &mut impl Host) {
+    pub(crate) fn advance(&mut self, cx: &mut Context, host: &mut impl Host) {
         let now = cx.now.ticks;
         self.backoff.take_if(|(_, until)| *until <= now);
         for write in self
@@ -414,7 +414,7 @@ impl OwnWrites {
         self.fail_parked(cx.overdue(), || never_sent(cx));
     }
 
-    pub fn stop(&mut self, cx: &Context, host: &mut impl Host) {
+    pub(crate) fn stop(&mut self, cx: &Context, host: &mut impl Host) {
         if let Some(mut stream) = self.stream.take() {
             stream.time_out(cx, Ticks(u64::MAX), &mut self.returns, host);
         }

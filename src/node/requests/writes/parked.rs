@@ -9,63 +9,63 @@ use crate::node::context::Context;
 
 /// Parked writes outlive their connection and its buffer budget, so they are counted here.
 #[derive(Debug)]
-pub struct ParkedWrites<T> {
+pub(crate) struct ParkedWrites<T> {
     items: VecDeque<(T, usize)>,
     bytes: usize,
 }
 
 impl<T: AsRef<Write>> ParkedWrites<T> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         ParkedWrites {
             items: VecDeque::new(),
             bytes: 0,
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The first write does not count against the free memory: a large one must not make the others fail.
-    pub fn has_capacity(&self, cx: &Context) -> bool {
+    pub(crate) fn has_capacity(&self, cx: &Context) -> bool {
         let later_bytes = self.bytes - self.items.front().map_or(0, |(_, bytes)| *bytes);
         self.bytes < PARKED_MAX_BYTES && later_bytes < cx.memory.ledger().queue_share(self.bytes)
     }
 
-    pub fn front(&self) -> Option<&T> {
+    pub(crate) fn front(&self) -> Option<&T> {
         self.items.front().map(|(item, _)| item)
     }
 
-    pub fn front_mut(&mut self) -> Option<&mut T> {
+    pub(crate) fn front_mut(&mut self) -> Option<&mut T> {
         self.items.front_mut().map(|(item, _)| item)
     }
 
-    pub fn push_front(&mut self, item: T) {
+    pub(crate) fn push_front(&mut self, item: T) {
         let bytes = self.count(item.as_ref());
         self.items.push_front((item, bytes));
     }
 
-    pub fn push_back(&mut self, item: T) {
+    pub(crate) fn push_back(&mut self, item: T) {
         let bytes = self.count(item.as_ref());
         self.items.push_back((item, bytes));
     }
 
-    pub fn pop_front(&mut self) -> Option<T> {
+    pub(crate) fn pop_front(&mut self) -> Option<T> {
         let (item, bytes) = self.items.pop_front()?;
         self.bytes -= bytes;
         Some(item)
     }
 
     /// Removes the write at this position if it meets the condition.
-    pub fn remove_if(&mut self, at: usize, condition: impl FnOnce(&T) -> bool) -> Option<T> {
+    pub(crate) fn remove_if(&mut self, at: usize, condition: impl FnOnce(&T) -> bool) -> Option<T> {
         condition(&self.items.get(at)?.0).then_some(())?;
         let (item, bytes) = self.items.remove(at)?;
         self.bytes -= bytes;
@@ -73,7 +73,7 @@ impl<T: AsRef<Write>> ParkedWrites<T> {
     }
 
     /// Removes all writes that meet the condition.
-    pub fn extract(&mut self, condition: impl Fn(&T) -> bool) -> Vec<T> {
+    pub(crate) fn extract(&mut self, condition: impl Fn(&T) -> bool) -> Vec<T> {
         let (removed, kept): (VecDeque<_>, _) = self.items.drain(..).partition(|(item, _)| condition(item));
         self.items = kept;
         self.bytes -= removed.iter().map(|(_, bytes)| bytes).sum::<usize>();

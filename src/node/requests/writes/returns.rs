@@ -25,7 +25,7 @@ const ROUND_MAX: usize = 256;
 
 /// A pop that has timed out, and may still be committed.
 #[derive(Debug)]
-pub struct Abandoned {
+pub(crate) struct Abandoned {
     pub write: Arc<Write>,
     pub term: Term,
     pub position: u64,
@@ -35,7 +35,7 @@ pub struct Abandoned {
 
 /// Each queue is bounded by `max_pending`, and `due` also by [`PARKED_MAX_BYTES`].
 #[derive(Debug)]
-pub struct Returns {
+pub(crate) struct Returns {
     sender: u64,
     /// In the order of their positions, and so of the log.
     abandoned: VecDeque<Abandoned>,
@@ -52,7 +52,7 @@ pub struct Returns {
 }
 
 impl Returns {
-    pub fn new(sender: u64) -> Returns {
+    pub(crate) fn new(sender: u64) -> Returns {
         // Bounded by ROUND_MAX.
         let (answers, inbox) = unbounded_channel();
         Returns {
@@ -70,16 +70,16 @@ impl Returns {
 
     /// Whether no element is on its way back.
     #[inline]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.due.is_empty() && self.round.is_empty()
     }
 
     /// The pops that are being undone, or may yet commit.
-    pub fn count(&self) -> i64 {
+    pub(crate) fn count(&self) -> i64 {
         i64::try_from(self.abandoned.len() + self.due.len() + self.round.len()).unwrap_or(i64::MAX)
     }
 
-    pub fn watch(&mut self, cx: &Context, pop: Abandoned) {
+    pub(crate) fn watch(&mut self, cx: &Context, pop: Abandoned) {
         if self.abandoned.len() < cx.options.max_pending {
             self.abandoned.push_back(pop);
         }
@@ -87,7 +87,13 @@ impl Returns {
 
     /// Call it with the reply of each entry that is applied.
     #[inline]
-    pub fn on_applied(&mut self, cx: &mut Context, id: EntryId, tag: Option<OriginTag>, reply: &Reply) {
+    pub(crate) fn on_applied(
+        &mut self,
+        cx: &mut Context,
+        id: EntryId,
+        tag: Option<OriginTag>,
+        reply: &Reply,
+    ) {
         while let Some(pop) = self.abandoned.front() {
             let in_term = match (pop.index, tag.filter(|tag| tag.sender == self.sender)) {
                 (Some(index), _) => index.cmp(&id.index),
@@ -109,7 +115,7 @@ impl Returns {
     }
 
     /// Takes the result of [`Write::undo_pop`]. Call it in the order of the pops.
-    pub fn push(&mut self, cx: &mut Context, undo: Write) {
+    pub(crate) fn push(&mut self, cx: &mut Context, undo: Write) {
         if self.due.len() >= cx.options.max_pending || self.due.bytes() >= PARKED_MAX_BYTES {
             return tracing::warn!(
                 "too many unsent pops are waiting to be returned; the elements of one are lost"
@@ -122,7 +128,7 @@ impl Returns {
 
     /// The writes to submit now. Heartbeats and reports cause enough iterations for the retries.
     #[cold]
-    pub fn next_round(&mut self, cx: &Context) -> Vec<(Arc<Write>, Local)> {
+    pub(crate) fn next_round(&mut self, cx: &Context) -> Vec<(Arc<Write>, Local)> {
         self.receive(cx);
         // A new leader may have truncated the log.
         let is_early = cx.store.applied() < self.after.min(cx.raft.log().last().index).0;

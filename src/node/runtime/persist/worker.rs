@@ -13,7 +13,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use self::blank::Blank;
 use self::lost::Files;
-pub use self::small_files::SmallFiles;
+pub(crate) use self::small_files::SmallFiles;
 use super::mark_schedule::MarkSchedule;
 use super::{Done, Job, Stamp, persist_batch};
 use crate::base::platform::unix_time;

@@ -13,7 +13,7 @@ use crate::script::runtime::{Call, Fallible, Fault, Module};
 const INTEGER_MAX: i64 = i32::MAX as i64;
 
 #[derive(Clone, Copy)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// An array is too sparse if its length exceeds both `sparse_safe` and `sparse_ratio` times its element count.
     pub sparse_ratio: i64,
     pub sparse_safe: i64,

@@ -18,7 +18,7 @@ const NAMES: [&str; 3] = [SECRET_NAME, REDIS_EVICTION_NAME, REDIS_RECORD_NAME];
 
 /// Each path, with its content once it has had any.
 #[derive(Default)]
-pub struct SmallFiles(Vec<(PathBuf, Option<Vec<u8>>)>);
+pub(crate) struct SmallFiles(Vec<(PathBuf, Option<Vec<u8>>)>);
 
 impl fmt::Debug for SmallFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -27,7 +27,7 @@ impl fmt::Debug for SmallFiles {
 }
 
 impl SmallFiles {
-    pub fn read(dir: &Path) -> SmallFiles {
+    pub(crate) fn read(dir: &Path) -> SmallFiles {
         let mut files = SmallFiles(Vec::from(NAMES.map(|name| (dir.join(name), None))));
         files.refresh();
         files
