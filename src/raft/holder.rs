@@ -44,7 +44,6 @@
 //! - **Snapshots.** A snapshot has H, and replaces only committed entries of a holder's log.
 //! - **Different configurations.** A leader grants only with the H that is committed, so every later leader has it,
 //!   applied or not. It logs another H only after a commit in its term, when the earlier leases have ended.
-//! - **Mixed releases.** H needs feature level 7, which no member of an earlier release allows.
 //! - **Splits.** The fence is an entry that conflicts with every read, and the new shards serve only after its commit.
 //! - **Writes.** A write that changes nothing is confirmed by a quorum, never by a lease. A wrong clock can only let a
 //!   commit pass a holder.

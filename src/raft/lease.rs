@@ -14,7 +14,7 @@
 //! because a new quorum may not include those that promised. Promises delay every failover, so voters stop making them
 //! while the hold is enough.
 //!
-//! The promise is used below feature level 7, or with a distant quorum. It outlasts term changes, reconnections and
+//! The promise is used until the log has a hold time, or with a distant quorum. It outlasts term changes, reconnections and
 //! restarts, in all of which the usual rule against deposing a leader is forgotten.
 
 use std::collections::VecDeque;

@@ -795,7 +795,8 @@ fn a_call_that_expires_unwritten_is_never_written() {
         let mut fake = Fake::accept(&listener, 1_000_000).await;
         node.connected().await;
         for token in 1..=60 {
-            node.call(2, token, vec![7; 500_000]);
+            node.call(2, token, vec![7; 250_000]);
+            node.call(2, 100 + token, vec![7; 250_000]);
         }
         let soon = Instant::now() + Duration::from_millis(30);
         node.transport

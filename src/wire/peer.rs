@@ -2,8 +2,8 @@
 //!
 //! A frame on the wire is a 4-byte big-endian length followed by a protobuf `Frame` of that length
 //! (`proto/peer.proto`). [`encode`] appends both to a buffer, and [`decode`] takes the bytes after the length. The
-//! transport splits the stream into frames and limits their length. Both functions leave out what a node adds, which is in
-//! `packet` and `checksum`: a node rejects a peer whose handshake [`encode`] wrote.
+//! transport splits the stream into frames and limits their length. Both functions leave out what a node adds, which is
+//! in `packet` and `checksum`: a node rejects a peer whose handshake [`encode`] wrote.
 //!
 //! [`decode`] checks everything that can be checked within one frame: every oneof is set, no node id is 0, an entry id
 //! has index 0 exactly if it has term 0, entries are consecutive from `prev_log.index + 1`, and their terms never

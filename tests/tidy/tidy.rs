@@ -24,12 +24,12 @@ const LAYERS: [(&str, u32); 19] = [
     ("admin", 6),
     ("proxy", 6),
     ("config", 7),
-    ("unstable", 7),
     ("logging", 8),
     ("systemd", 8),
     ("server", 8),
     ("cmd", 9),
-    ("main", 10),
+    ("unstable", 10),
+    ("main", 11),
 ];
 /// The only modules that may use a neighbour of their own layer, each with the neighbour.
 const NEIGHBOURS: [(&str, &str); 3] = [("transport", "net"), ("server", "logging"), ("server", "systemd")];

@@ -111,43 +111,7 @@ async fn drive(
         let answers = requests.map(|(ticket, task)| Answer {
             ticket,
             at: Some(Stamp::now()).filter(|_| task.is_write()).unwrap_or_default(),
-            outcome: match task {
-                Task::Write(write) | Task::Script(write, _) => apply(&mut store, &feeds, &write),
-                Task::Read(read, db, user, _) => serve_read(&store, db, &read, &user),
-                Task::Census(request, _) => census(peer.get(), &request),
-                Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime | Task::Split(_) => {
-                    Outcome::Reply(Reply::Ok)
-                }
-                // There are no followers.
-                Task::Replication(_) | Task::Applied(_) => {
-                    Outcome::Reply(Reply::List(vec![Reply::Integer(0); 3]))
-                }
-                Task::Block { db, command, .. } => match command.attempt(None) {
-                    Statement::Write(pop) => {
-                        apply(&mut store, &feeds, &Write::new(pop, None).in_database(db))
-                    }
-                    Statement::Read(read) => {
-                        let budget = &mut Budget::unlimited();
-                        Outcome::Reply(store.db(db).read_within(&read, &User::ANONYMOUS, NOW_MS, budget))
-                    }
-                },
-                Task::Unblock { .. }
-                | Task::Return(_)
-                | Task::CountReturns
-                | Task::LogEnd
-                | Task::Withdraw(_)
-                | Task::WasAbsent(_) => Outcome::Reply(Reply::Integer(0)),
-                Task::Listing(_, db, _) | Task::Settings(db, _) | Task::View(db, _) => {
-                    Outcome::View(Views::default().take(&store, db, &feeds))
-                }
-                Task::Feed { db, prefix, from, .. } => feeds
-                    .start(db, prefix, from)
-                    .map_or_else(|error| Outcome::Reply(error.into()), Outcome::Feed),
-                Task::Transfer(_) | Task::Snapshot | Task::Change(_) | Task::Verify | Task::Rebuild => {
-                    Outcome::Reply(Reply::Ok)
-                }
-                Task::Status => Outcome::Status(Box::new(status(&store))),
-            },
+            outcome: outcome(task, &mut store, &feeds, peer.get()),
         });
         let answers: Vec<Answer> = answers.collect();
         queue.shared.published.update_settings(&store);
@@ -159,6 +123,40 @@ async fn drive(
             }
             submission.answers.send(answer).ok();
         }
+    }
+}
+
+fn outcome(task: Task, store: &mut Store, feeds: &Feeds, peer: Option<&Arc<Service>>) -> Outcome {
+    match task {
+        Task::Write(write) | Task::Script(write, _) => apply(store, feeds, &write),
+        Task::Read(read, db, user, _) => serve_read(store, db, &read, &user),
+        Task::Census(request, _) => census(peer, &request),
+        Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime | Task::Split(_) => Outcome::Reply(Reply::Ok),
+        // There are no followers.
+        Task::Replication(_) | Task::Applied(_) => Outcome::Reply(Reply::List(vec![Reply::Integer(0); 3])),
+        Task::Block { db, command, .. } => match command.attempt(None) {
+            Statement::Write(pop) => apply(store, feeds, &Write::new(pop, None).in_database(db)),
+            Statement::Read(read) => {
+                let budget = &mut Budget::unlimited();
+                Outcome::Reply(store.db(db).read_within(&read, &User::ANONYMOUS, NOW_MS, budget))
+            }
+        },
+        Task::Unblock { .. }
+        | Task::Return(_)
+        | Task::CountReturns
+        | Task::LogEnd
+        | Task::Withdraw(_)
+        | Task::WasAbsent(_) => Outcome::Reply(Reply::Integer(0)),
+        Task::Listing(_, db, _) | Task::Settings(db, _) | Task::View(db, _) => {
+            Outcome::View(Views::default().take(store, db, feeds))
+        }
+        Task::Feed { db, prefix, from, .. } => feeds
+            .start(db, prefix, from)
+            .map_or_else(|error| Outcome::Reply(error.into()), Outcome::Feed),
+        Task::Transfer(_) | Task::Snapshot | Task::Change(_) | Task::Verify | Task::Rebuild => {
+            Outcome::Reply(Reply::Ok)
+        }
+        Task::Status => Outcome::Status(Box::new(status(store))),
     }
 }
 

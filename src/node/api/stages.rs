@@ -70,7 +70,7 @@ pub enum Stage {
     Apply,
     /// After `Apply` or `Forward`: until the reply is written to the client's socket.
     Reply,
-    /// On the leader, before `Commit`: the wait of a write that it did not propose in the iteration in which it arrived.
+    /// On the leader, before `Commit`: the wait of a write that it did not propose at once.
     Admission,
 }
 

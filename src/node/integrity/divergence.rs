@@ -2,6 +2,7 @@
 
 use super::hashes::{Hashes, Verdict};
 use crate::kv::Code;
+use crate::kv::Store;
 use crate::node::context::{Context, Host};
 use crate::node::feeds::Feeds;
 use crate::raft::{Index, NodeId, Ticks};
@@ -17,6 +18,14 @@ pub(crate) struct Divergence {
 }
 
 impl Divergence {
+    pub(crate) fn starting_from(store: &Store) -> Divergence {
+        let mut divergence = Divergence::default();
+        if store.applied() > 0 {
+            divergence.on_replaced(Index(store.applied()), store.hash());
+        }
+        divergence
+    }
+
     /// The index at which the state was found to differ, if it still does.
     pub(crate) fn found_at(&self) -> Option<Index> {
         self.diverged_at

@@ -23,10 +23,7 @@ pub(crate) fn admit(
     node: &Profile,
 ) -> Result<(), String> {
     let (id, membership) = (node.node_id, cx.raft.membership());
-    if node
-        .cluster_id
-        .is_some_and(|theirs| Some(theirs) != cx.store.cluster_id())
-    {
+    if node.cluster_id.is_some() && node.cluster_id != cx.store.cluster_id() {
         return Err("its data directory belongs to another cluster of the same name".into());
     }
     let recorded = membership.addresses.get(&id);

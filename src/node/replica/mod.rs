@@ -135,10 +135,6 @@ pub struct Replica<C> {
 impl<C> Replica<C> {
     /// Creates a replica from recovered state. `store` holds the snapshot, or is empty without one.
     pub fn new(options: Options, raft: Raft, store: Store, now: Now) -> Replica<C> {
-        let mut divergence = Divergence::default();
-        if store.applied() > 0 {
-            divergence.on_replaced(Index(store.applied()), store.hash());
-        }
         let cx = Context::new(options, raft, store, now);
         let feeds = Feeds::new(cx.store.applied());
         let own_writes = OwnWrites::new(&cx);
@@ -170,7 +166,7 @@ impl<C> Replica<C> {
             joining: None,
             skip: None,
             receiver: split::Receiver::default(),
-            divergence,
+            divergence: Divergence::starting_from(&cx.store),
             verifications: Verifications::new(),
             rebuilds: Rebuilds::default(),
             health: HealthMonitor::default(),

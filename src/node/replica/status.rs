@@ -102,31 +102,6 @@ impl<C> Replica<C> {
     pub fn status(&self) -> Status {
         let raft = self.cx.raft.status();
         let is_voter = raft.membership.is_voter(self.cx.raft.id());
-        let progress = |id| {
-            if Some(id) == raft.leader && self.cx.raft.is_leader() {
-                return Some(MemberProgress {
-                    match_index: raft.log_durable,
-                    next_index: raft.last_log.index.next(),
-                    ..MemberProgress::default()
-                });
-            }
-            raft.followers
-                .iter()
-                .find(|follower| follower.id == id)
-                .map(|follower| MemberProgress {
-                    match_index: follower.match_index,
-                    next_index: follower.next_index,
-                    inflight: follower.inflight,
-                    silent_ms: follower.silent_ms,
-                })
-        };
-        let member = |(id, addresses): (&crate::raft::NodeId, &crate::raft::Addresses)| Member {
-            id: *id,
-            voter: raft.membership.is_voter(*id),
-            peer: addresses.peer.clone(),
-            client: addresses.client.clone(),
-            progress: progress(*id),
-        };
         Status {
             cluster: self.cx.options.cluster_name.clone(),
             cluster_id: self.cx.store.cluster_id().or(self.cx.options.cluster_id),
@@ -155,13 +130,42 @@ impl<C> Replica<C> {
             sessions: self.cx.store.sessions_len() as u64,
             tokens: self.cx.store.tokens_len() as u64,
             state_hash: self.cx.store.hash(),
-            members: raft.membership.addresses.iter().map(member).collect(),
+            members: self.members(&raft),
             pending: self.pending() as u64,
             feeds: self.reads.feeds().len() as u64,
             versions: self.versions(),
             why_not_ready: self.readiness_problems(&raft).next(),
             problems: self.problems(&raft),
         }
+    }
+
+    fn members(&self, raft: &crate::raft::Status<'_>) -> Vec<Member> {
+        let progress = |id| {
+            if Some(id) == raft.leader && self.cx.raft.is_leader() {
+                return Some(MemberProgress {
+                    match_index: raft.log_durable,
+                    next_index: raft.last_log.index.next(),
+                    ..MemberProgress::default()
+                });
+            }
+            raft.followers
+                .iter()
+                .find(|follower| follower.id == id)
+                .map(|follower| MemberProgress {
+                    match_index: follower.match_index,
+                    next_index: follower.next_index,
+                    inflight: follower.inflight,
+                    silent_ms: follower.silent_ms,
+                })
+        };
+        let member = |(id, addresses): (&crate::raft::NodeId, &crate::raft::Addresses)| Member {
+            id: *id,
+            voter: raft.membership.is_voter(*id),
+            peer: addresses.peer.clone(),
+            client: addresses.client.clone(),
+            progress: progress(*id),
+        };
+        raft.membership.addresses.iter().map(member).collect()
     }
 
     /// Whether this node is still waiting for its cluster's first membership.

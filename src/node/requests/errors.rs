@@ -5,7 +5,7 @@ use std::fmt::Display;
 use crate::kv::{Code, Error, Reply};
 use crate::node::context::Context;
 
-/// A non-leader's reply to a forwarded request. Do not reword: the sender, which may run another release, compares it to retry.
+/// A non-leader's reply to a forwarded request. Do not reword: a sender of any release compares it to retry.
 pub(crate) const NOT_LEADER: &str = "the leader is changing; nothing was written";
 
 pub(crate) fn not_leader() -> Reply {

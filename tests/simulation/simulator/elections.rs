@@ -38,6 +38,11 @@ pub struct Elections {
 }
 
 impl Elections {
+    /// Records a term in which an earlier release has led.
+    pub fn inherit(&mut self, term: Term) {
+        self.begun.insert(term);
+    }
+
     pub fn new(drift_max_ppm: u64) -> Elections {
         Elections {
             drift_max_ppm,

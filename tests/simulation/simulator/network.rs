@@ -1,7 +1,7 @@
 //! The simulated network: broken and reestablished connections, one-way and two-way partitions, and delayed, lost,
 //! duplicated or reordered packets.
 //!
-//! Each pair of nodes has two connections, as in `raftline::unstable::transport`. A request uses the connection that its sender
+//! Each pair of nodes has two connections, as in the transport. A request uses the connection that its sender
 //! dialed, and the response returns on it. In some runs the network behaves like TCP: Raft messages stay in order and
 //! are lost only with their connection or in a partition. In the others they may be lost, duplicated or reordered at
 //! any time, and may arrive after the connection has closed and both nodes have restarted. The core must tolerate all

@@ -911,6 +911,7 @@ impl World {
         };
         self.say_sent(&envelope);
         self.check_readable(&envelope);
+        self.check_raise(&envelope);
         self.readiness.on_send(&envelope);
         self.transmit(from, to, connection, Body::Message(envelope));
     }
@@ -1184,7 +1185,7 @@ impl World {
         })
     }
 
-    /// Updates a node's connections to match `members`; see `raftline::unstable::transport::Transport::set_members`.
+    /// Updates a node's connections to match `members`; see `Transport::set_members`.
     fn adopt_members(&mut self, id: u64, members: Members) {
         let gone = self.node(id).adopt_members(members);
         for to in gone {

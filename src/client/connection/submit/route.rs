@@ -72,15 +72,10 @@ fn route(
             };
             (Continuation::View(read), task)
         }
-        Action::Feed { prefix, from } => (
-            Continuation::Feed(Box::new(cx.session.access().clone())),
-            Task::Feed {
-                db,
-                prefix,
-                from,
-                mode,
-            },
-        ),
+        #[rustfmt::skip]
+        Action::Feed { prefix, from } => {
+            (Continuation::Feed(Box::new(cx.session.access().clone())), Task::Feed { db, prefix, from, mode })
+        },
     };
     if cx.link.is_some() && recover(cx, &mut task, &continuation) {
         return Ok(continuation);

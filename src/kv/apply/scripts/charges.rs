@@ -51,10 +51,6 @@ impl Charges {
         }
     }
 
-    fn counts_copies(&self) -> bool {
-        self.execution.is_some()
-    }
-
     /// Adds a command that names `keys` keys, and has left `events` changes and messages.
     #[inline]
     pub(super) fn add(&mut self, write: &Mutation, keys: usize, events: usize) -> Result<(), Error> {
@@ -64,7 +60,7 @@ impl Charges {
             check(self.commands, STEPS_MAX, "write commands")?;
             check(self.keys, WRITTEN_KEYS_MAX, "keys in write commands")?;
         }
-        self.counted_bytes += if self.counts_copies() {
+        self.counted_bytes += if self.execution.is_some() {
             let copies = if write.has(ADDS_NO_DATA) {
                 PASSING_COPIES
             } else {
@@ -83,7 +79,7 @@ impl Charges {
     /// Fails if the commands so far and a reply of this length are too large.
     #[inline]
     pub(super) fn check_entry(&self, reply_bytes: usize) -> Result<(), Error> {
-        if !self.counts_copies() {
+        if !self.execution.is_some() {
             return self.check_length(self.counted_bytes + reply_bytes);
         }
         self.check_length(self.counted_bytes + reply_bytes / SCRIPT_COPIES * PASSING_COPIES)?;
@@ -129,16 +125,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_stored_counts_less_from_level_5_and_no_entry_exceeds_the_maximum() {
+    fn what_is_not_stored_counts_less_and_no_entry_exceeds_the_maximum() {
         let text = "x".repeat(10_000);
-        for (level, name, mebibytes, most) in [
-            (FeatureLevel::V4, "DEL", 4, 418),
-            (FeatureLevel::V5, "DEL", 4, 1041),
-            (FeatureLevel::V5, "SET k", 4, 418),
-            (FeatureLevel::V5, "DEL", 1024, 107_085),
-        ] {
+        for (name, mebibytes, most) in [("DEL", 4, 1041), ("SET k", 4, 418), ("DEL", 1024, 107_085)] {
             let (mut charges, write) = (
-                Charges::new(level, false),
+                Charges::new(FeatureLevel::LATEST, false),
                 Mutation::parse(&format!("{name} {text}")),
             );
             charges.execution = Some(ExecutionBudget::new(mebibytes << 20, 1000));
@@ -148,7 +139,7 @@ mod tests {
                     .and_then(|()| charges.check_entry(0))
                     .is_ok()
             };
-            assert_eq!((0..1 << 20).take_while(fits).count(), most, "{name} at {level}");
+            assert_eq!((0..1 << 20).take_while(fits).count(), most, "{name}");
         }
     }
 }

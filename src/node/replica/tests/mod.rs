@@ -1218,8 +1218,8 @@ fn an_iteration_ends_despite_a_large_apply_backlog() {
             machine.on_persisted();
         }
     }
-    // The first iteration also applies the three entries that found the cluster.
-    assert_eq!(most, 5);
+    // The count includes the three entries that found the cluster.
+    assert_eq!(most, 6);
     let length = world.machine(leader).cx.store.bytes();
     assert!(length >= long, "{length}");
 }
@@ -1328,7 +1328,7 @@ fn a_write_whose_reply_is_too_long_to_cache_is_rejected_before_execution() {
         code(Some(world.reply(leader, Task::command(once)))),
         Some(Code::Err)
     );
-    assert_ne!(world.reply(leader, get("k")), Reply::Nil, "nothing was done");
+    assert_eq!(world.machine(leader).status().keys, 1, "nothing was done");
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn a_read_that_finds_the_lease_waits_for_an_earlier_one_that_did_not() {
     world.now.wall_ms += 400;
     world.run_alone(leader);
     world.carry(leader);
-    assert_eq!(world.machine(leader).raft().lease_read(), None);
+    assert_eq!(world.machine(leader).raft().leader_read_index(), None);
     let mut first = world.pipeline(leader, vec![lease_get("k")]);
     world.run_alone(leader);
     // The responses to the earlier heartbeat renew the lease, but do not confirm the read.
@@ -45,7 +45,7 @@ fn a_read_that_finds_the_lease_waits_for_an_earlier_one_that_did_not() {
         world.run_alone(follower);
         world.carry(follower);
     }
-    assert!(world.machine(leader).raft().lease_read().is_some());
+    assert!(world.machine(leader).raft().leader_read_index().is_some());
     let mut second = world.pipeline(leader, vec![lease_get("k")]);
     world.run_alone(leader);
     assert!(first.is_empty() && second.is_empty());

@@ -10,6 +10,9 @@ use super::{Event, Fault, MS, Mark, World, forwarding};
 use crate::simulator::disk::End;
 use crate::simulator::node::{EPOCH_MS, MIN_FREE_BYTES, Version};
 
+/// The term of the log from which an upgraded cluster starts.
+const OLD_TERM: Term = Term(1);
+
 const HOUR_MS: i64 = 3_600_000;
 
 /// Far more than drift and small jumps add up to in one run, and less than any large jump.
@@ -72,6 +75,7 @@ impl Uneven {
 impl World {
     pub(super) fn begin_uneven(&mut self) {
         if let Versions::Upgrading(level) = self.uneven.versions {
+            self.checker.elections.inherit(OLD_TERM);
             for node in self.nodes.values_mut() {
                 node.version = self
                     .uneven
@@ -175,6 +179,33 @@ impl World {
         }
     }
 
+    /// Checks that a leader's first entry after its no-op is the raise, if it needs one. Both leave together.
+    pub(super) fn check_raise(&self, envelope: &Envelope) {
+        let Message::AppendEntries(append) = &envelope.message else {
+            return;
+        };
+        let Some(machine) = self.nodes[&envelope.from.0]
+            .process
+            .as_ref()
+            .map(|process| process.machine())
+        else {
+            return;
+        };
+        let (raft, has_own) = (
+            machine.raft(),
+            append.entries.iter().any(|entry| entry.id.term == envelope.term),
+        );
+        if !has_own || !raft.is_leader() || machine.versions().level >= FeatureLevel::FLOOR {
+            return;
+        }
+        let mut unapplied = (machine.applied().0.0 + 1..).map_while(|index| raft.log().entry(Index(index)));
+        assert!(
+            unapplied.any(|entry| raised_level(&entry.payload) >= Some(FeatureLevel::FLOOR)),
+            "feature level: leader {} sends entries of its term, and has not raised the level",
+            envelope.from
+        );
+    }
+
     /// Checks that a node forwards no write before it has applied the floor: its leader could be below that level.
     pub(super) fn check_gate(&self, id: u64, order: &Bytes) {
         let level = self.nodes[&id]
@@ -215,7 +246,7 @@ impl World {
         }
         for entry in &append.entries {
             assert!(
-                !matches!(&entry.payload, Payload::Command(bytes) if raises_past_floor(bytes)),
+                raised_level(&entry.payload) <= Some(FeatureLevel::FLOOR),
                 "feature level: node {} sends entry {} to node {}, which cannot read it",
                 envelope.from,
                 entry.id,
@@ -270,8 +301,14 @@ impl World {
     }
 }
 
-fn raises_past_floor(entry: &Bytes) -> bool {
-    matches!(kv::decode_control(entry), Some(Control::RaiseLevel(level)) if level > FeatureLevel::FLOOR)
+fn raised_level(payload: &Payload) -> Option<FeatureLevel> {
+    let Payload::Command(bytes) = payload else {
+        return None;
+    };
+    match kv::decode_control(bytes)? {
+        Control::RaiseLevel(level) => Some(level),
+        _ => None,
+    }
 }
 
 /// The log of a cluster at this level, which ends with some writes that other members may lack.
@@ -283,7 +320,7 @@ fn old_log(level: FeatureLevel, writes: u64) -> Batch {
     let writes = (0..writes).map(|_| LogEntry::Write(Command::FlushAll.into()));
     let commands = founding.into_iter().chain(writes);
     let payloads = commands.map(|entry| Payload::Command(entry.encode(EPOCH_MS - 2000)));
-    let (term, payloads) = (Term(1), [Payload::Noop].into_iter().chain(payloads));
+    let (term, payloads) = (OLD_TERM, [Payload::Noop].into_iter().chain(payloads));
     let entry = |(index, payload)| Entry {
         id: EntryId { term, index },
         payload,

@@ -132,7 +132,7 @@ fn local_replies_keep_their_positions() {
     };
     let read = vec![
         Reply::Integer(1),
-        Reply::Value("12".into()),
+        Reply::List(vec![Reply::Value("raw".into())]),
         Reply::Integer(2),
         Reply::Nil,
     ];
