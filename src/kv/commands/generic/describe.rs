@@ -99,9 +99,12 @@ impl Describe {
         }
     }
 
-    /// Converts the store's reply into the client's.
+    /// Converts the reply to [`Describe::to_read`] into the client's.
     pub(crate) fn finish(&self, reply: Reply) -> Reply {
         match reply {
+            // The revision, for a property that depends on neither the value nor the level.
+            Reply::Integer(0) => Reply::Nil,
+            Reply::Integer(_) => self.of(ValueType::String, 0, FeatureLevel::LATEST),
             Reply::List(mut description) => description.pop().unwrap_or(Reply::Nil),
             reply => reply,
         }
