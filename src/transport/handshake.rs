@@ -316,8 +316,8 @@ impl Identity {
             return Err(format!(
                 "node {id} runs raftline {version}, and node {own} runs {current}, which needs {previous} or later: \
                  upgrade node {id}. To leave {version}, stop all nodes and start them with {current}, or upgrade one \
-                 node at a time to {previous} first; until a majority runs {current}, node {own} can return to its \
-                 earlier release"
+                 node at a time to {previous} first. Node {own} can return to its earlier release only if it has never \
+                 had a leader with {previous} or later"
             ));
         }
         Err(format!(
