@@ -51,10 +51,18 @@ fn a_flipped_bit_is_never_committed() {
     cluster.assert_all_run();
 }
 
-fn send(stream: &mut TcpStream, frame: &Frame) {
+/// The protobuf fields of a frame.
+fn fields_of(request_id: u64, frame: &Frame) -> Vec<u8> {
     let mut bytes = BytesMut::new();
-    encode(1, frame, usize::MAX, &mut bytes).unwrap();
-    stream.write_all(&bytes).unwrap();
+    encode(request_id, frame, usize::MAX, &mut bytes).unwrap();
+    bytes[4..].to_vec()
+}
+
+fn send(stream: &mut TcpStream, fields: &[u8]) {
+    let length = 10 + fields.len() as u32;
+    let checksum = [!length, crc32c::crc32c(fields)].map(u32::to_be_bytes).concat();
+    let frame = [&length.to_be_bytes()[..], &[15 << 3 | 2, 8], &checksum, fields].concat();
+    stream.write_all(&frame).unwrap();
 }
 
 fn receive(stream: &mut TcpStream) -> Option<Frame> {
@@ -62,10 +70,10 @@ fn receive(stream: &mut TcpStream) -> Option<Frame> {
     stream.read_exact(&mut length).ok()?;
     let mut bytes = vec![0; u32::from_be_bytes(length) as usize];
     stream.read_exact(&mut bytes).unwrap();
-    match decode(bytes.into()).unwrap().1 {
-        // The node sends these while a long frame is arriving.
-        Frame::Pong => receive(stream),
-        frame => Some(frame),
+    match decode(bytes.into()) {
+        // The node sends a `Pong` while a long frame is arriving. Its reports are not a `Frame`.
+        Ok((_, Frame::Pong)) | Err(_) => receive(stream),
+        Ok((_, frame)) => Some(frame),
     }
 }
 
@@ -74,8 +82,8 @@ fn connect(cluster: &Cluster) -> TcpStream {
     let mut stream = TcpStream::connect(cluster.peer_address(1)).unwrap();
     stream.set_read_timeout(Some(SOON)).unwrap();
     let hello = Hello {
-        version_min: 2,
-        version_max: 2,
+        version_min: 3,
+        version_max: 3,
         cluster_name: "test".into(),
         cluster_id: None,
         node_id: NodeId(9),
@@ -85,15 +93,12 @@ fn connect(cluster: &Cluster) -> TcpStream {
         membership_index: Index(99),
         last_log_term: Term(99),
     };
-    let mut fields = BytesMut::new();
-    encode(0, &Frame::Hello(hello), usize::MAX, &mut fields).unwrap();
-    // Adds `Hello.release.max_level = 99`, which requires a checksum.
-    let fields = [&fields[4..], &[2 << 3 | 2, 4, 11 << 3 | 2, 2, 2 << 3, 99]].concat();
-    let length = 10 + fields.len() as u32;
-    let checksum = [!length, crc32c::crc32c(&fields)].map(u32::to_be_bytes).concat();
-    stream
-        .write_all(&[&length.to_be_bytes()[..], &[15 << 3 | 2, 8], &checksum, &fields].concat())
-        .unwrap();
+    // Adds `Hello.release.max_level = 99`.
+    let release = vec![2 << 3 | 2, 4, 11 << 3 | 2, 2, 2 << 3, 99];
+    send(
+        &mut stream,
+        &[fields_of(0, &Frame::Hello(hello)), release].concat(),
+    );
     let welcome = receive(&mut stream);
     assert!(matches!(welcome, Some(Frame::Welcome(_))), "{welcome:?}");
     stream
@@ -118,22 +123,17 @@ fn lists_of_empty_elements_are_rejected_before_they_use_memory() {
             .iter()
             .rfold(servers, |inner, field| with_length(&[field << 3 | 2], &inner));
         let mut stream = connect(&cluster);
-        stream.write_all(&(frame.len() as u32).to_be_bytes()).unwrap();
-        stream.write_all(&frame).unwrap();
+        send(&mut stream, &frame);
         assert_eq!(receive(&mut stream), None);
     }
-    // A forwarded DEL of 8 Mi empty keys: request kind, encoding version, command tag, keys.
-    let (mut stream, command) = (
-        connect(&cluster),
-        with_length(&[1, 1, 2], &vec![0; 8 << 20]).into(),
-    );
-    send(
-        &mut stream,
-        &Frame::Forward {
-            term: Term(0),
-            command,
-        },
-    );
+    // A forwarded DEL of 8 Mi empty keys: request kind, stream and offsets, encoding version, command tag, keys.
+    let head = [&[70][..], &[0; 32], &[1, 2]].concat();
+    let forward = Frame::Forward {
+        term: Term(cluster.whole().term),
+        command: with_length(&head, &vec![0; 8 << 20]).into(),
+    };
+    let mut stream = connect(&cluster);
+    send(&mut stream, &fields_of(1, &forward));
     let reply = format!("{:?}", receive(&mut stream));
     assert!(reply.contains("too many list items"), "{reply}");
     assert!(peak() - before < 128 << 20, "{before} bytes grew to {}", peak());

@@ -445,7 +445,10 @@ fn both_releases_found_a_cluster_under_either_leader(old: PathBuf) {
         cluster.restart(3);
         cluster.await_level(PREVIOUS.level.0);
         for id in cluster.ids() {
-            put_eventually(&mut cluster.client(id), &format!("HSET members {id} up"));
+            assert_eq!(
+                cluster.call(id, &format!("HSET members {id} up")),
+                Reply::Integer(1)
+            );
         }
         assert_eq!(cluster.call(1, "HLEN members"), Reply::Integer(3));
         cluster.reconfigure(follower, patient, usual);

@@ -1076,7 +1076,7 @@ impl World {
             return;
         }
         let input = match body {
-            Body::Message(envelope) => Peer::Raft(envelope).into(),
+            Body::Message(envelope) => Peer::Raft(envelope),
             Body::Lease(envelope) => Peer::Lease(envelope),
             Body::Call {
                 term,
@@ -1101,8 +1101,7 @@ impl World {
                 from: NodeId(from),
                 index,
                 hash,
-            }
-            .into(),
+            },
             Body::Report(report) => {
                 self.note_report(from, to, &report);
                 Peer::Report {
