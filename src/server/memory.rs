@@ -20,7 +20,6 @@ static PURGE: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());
 
 /// Blocks until the node is short of memory or has become quiet, or for `timeout`. The caller then has its allocator
 /// release free memory.
-#[doc(hidden)]
 pub fn wait_for_memory_pressure(timeout: Duration) {
     let (requested, changed) = &PURGE;
     let waited = changed.wait_timeout_while(lock(requested), timeout, |requested| !*requested);

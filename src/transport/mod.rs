@@ -82,7 +82,6 @@ use crate::kv::FeatureLevel;
 use crate::net::{LogLimit, Resolver, SocketOptions, Tls};
 use crate::raft::{Envelope, Index, LeaseEnvelope, LeaseMessage, NodeId, Term};
 use crate::wire::checksum::Mismatch;
-#[doc(hidden)]
 pub use crate::wire::join::Profile;
 pub use crate::wire::member::{Release, Report};
 use crate::wire::packet::Packet;

@@ -1,12 +1,12 @@
-//! Frame checksums, since version 3 of the peer protocol.
+//! Frame checksums.
 //!
 //! ```text
 //! length (4) | 0x7a 0x08 | !length (4) | CRC-32C of the other fields (4) | the other fields
 //! ```
 //!
-//! Numbers are big-endian. The checksum is an ordinary field of the protobuf `Frame`, which older releases skip. It
-//! comes first so that a receiver can verify a frame without parsing it. It includes the complement of the length,
-//! because a corrupt length would otherwise leave the receiver waiting for bytes that never arrive.
+//! Numbers are big-endian. The checksum is an ordinary field of the protobuf `Frame`. It comes first so that a
+//! receiver can verify a frame without parsing it. It includes the complement of the length, because a corrupt length
+//! would otherwise leave the receiver waiting for bytes that never arrive.
 
 /// The size of the checksum field, including its protobuf key and length.
 pub(crate) const HEADER_BYTES: usize = 10;

@@ -191,6 +191,7 @@ pub(crate) struct Announcement {
 pub(crate) enum Standing {
     Follows = 0,
     Leads = 1,
+    /// Only 0.1.7 sends it, while its cluster is below the floor.
     LeadsAtLowLevel = 2,
     InShard = 3,
 }

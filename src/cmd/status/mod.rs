@@ -174,7 +174,7 @@ impl Report {
             .max_by_key(|view| view.applied);
         warnings.extend(latest.and_then(|view| view.deletion.clone()));
         let leader = views.clone().find(|member| Some(member.id) == view.leader);
-        let mut protection = leader.and_then(|leader| leader.protection.clone());
+        let mut protection = leader.map(|leader| leader.protection.clone());
         warnings.extend(protection.iter_mut().flat_map(|found| take(&mut found.warnings)));
         let is_split = views
             .flat_map(|view| &view.problems)
@@ -258,7 +258,7 @@ impl Row {
             applied: view.map(|view| view.applied),
             keys: view.map(|view| view.keys),
             bytes: view.map(|view| view.bytes),
-            resources: view.and_then(|view| view.resources.clone()),
+            resources: view.map(|view| view.resources.clone()),
         }
     }
 

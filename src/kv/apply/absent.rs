@@ -3,9 +3,9 @@
 //! An absent key has no revision, so the state machine cannot tell. The change history is therefore searched before the
 //! transaction is logged. That finds every change that completed before EXEC was sent, as far back as it reaches.
 //!
-//! The client's connection searches its own node's history, which may be behind. From feature level 7, it then marks
-//! the watches with the index that it has reached, and the leader searches the rest and removes the marks. So no entry
-//! has one. At lower levels, and for a large transaction, the connection first waits until its node is current.
+//! The client's connection searches its own node's history, which may be behind. It then marks the watches with the
+//! index that it has reached, and the leader searches the rest and removes the marks. So no entry has one. For a large
+//! transaction, the connection first waits until its node is current.
 
 use std::collections::BTreeMap;
 use std::task::Poll;

@@ -9,7 +9,7 @@ use crate::kv::commands::leases::GrantLeaseIn;
 use crate::kv::commands::sessions::{CloseSession, OpenSession};
 use crate::kv::state::ownership::Access;
 use crate::kv::state::shard::id_slot;
-use crate::kv::{AcceptOffer, Dedup, Error, Import, Mutation, Read, Scope, SettleOffer, Shard, Store, Write};
+use crate::kv::{AcceptOffer, Dedup, Error, Import, Mutation, Scope, SettleOffer, Shard, Store, Write};
 
 impl Mutation {
     /// The accesses of this mutation and of its steps.
@@ -18,10 +18,6 @@ impl Mutation {
         self.scope().access().into_iter().chain(of_steps)
     }
 }
-
-impl Write {}
-
-impl Read {}
 
 impl Import {
     /// Whether it forbids `mutation`, which is that of `write` or a command of its script.

@@ -13,7 +13,7 @@ operations! {
     writes {
         240 => V3("ACL SETUSER") SetUser { name: Bytes, rules: Vec<UserRule> } in Scope::Everything, ADDS_NO_DATA;
         241 => V3("ACL DELUSER") DeleteUsers { names: Vec<Bytes> } in Scope::Everything, ONLY_REMOVES;
-        // The same change, with a rule that older nodes would store but not enforce.
+        // The same change, as releases 0.1.3 to 0.1.7 log it if it has a rule of level 4.
         242 => V4("ACL SETUSER with these rules") SetUserV4 { change: SetUser } in Scope::Everything, ADDS_NO_DATA;
     }
     reads {}

@@ -55,7 +55,7 @@ pub(crate) struct WaiterChanges {
     /// They leave their queues, but keep an offer that was already made.
     pub(crate) withdrawn: Vec<WaiterId>,
     pub(crate) arrived: Vec<Arrival>,
-    /// Encoded only if there are any, because a leader at feature level 4 may not know this field.
+    /// Encoded only if there are any, because the entries of feature level 4 lack this field.
     pub(crate) accepted: Vec<OfferId>,
 }
 

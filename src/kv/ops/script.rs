@@ -42,7 +42,7 @@ pub(crate) struct ScriptRequest {
     /// The caller's permissions; `None` on a node without `[auth]`. Those of a transaction's first script apply to
     /// all, so that many short steps do not each repeat them.
     pub(crate) grants: Option<Arc<Grants>>,
-    /// Whether the connection's last `SELECT` failed. A leader of a lower feature level is not told.
+    /// Whether the connection's last `SELECT` failed.
     pub(crate) is_select_rejected: bool,
     /// That of a transaction's first script applies to all.
     pub(crate) reporting: Reporting,

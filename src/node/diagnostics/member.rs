@@ -40,11 +40,8 @@ pub(crate) struct MemberView {
     /// The line of `STATUS` on a recent bulk deletion. It omits the user, because the admin port needs no login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deletion: Option<String>,
-    /// This and the next are `None` for a member that runs an older release.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resources: Option<Resources>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub protection: Option<Protection>,
+    pub resources: Resources,
+    pub protection: Protection,
     /// The latest membership, including this member.
     pub peers: Vec<PeerView>,
     pub history: History,
@@ -133,8 +130,8 @@ impl MemberView {
             bytes: status.bytes,
             problems: status.problems,
             deletion: None,
-            resources: Some(resources),
-            protection: Some(protection(cx)),
+            resources,
+            protection: protection(cx),
             peers: status.members.into_iter().map(peer).collect(),
             history,
             shards: Vec::new(),

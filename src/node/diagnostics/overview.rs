@@ -44,8 +44,6 @@ pub(crate) struct ClusterMember {
     pub version: Option<String>,
     /// Whether it responds to the observer or to any other member.
     pub reachable: bool,
-    /// Older releases do not send it.
-    #[serde(default)]
     pub state: MemberState,
     /// `None` if it did not respond to the observer.
     pub view: Option<MemberView>,

@@ -45,7 +45,6 @@ const INITIAL_MIN: usize = 3;
 const APPLICANTS_MAX: usize = 256;
 
 /// Work for the driver. Public for the simulator only.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum JoinAction {
     /// Exchange profiles with the node at this address, and report exactly one result.
@@ -58,7 +57,6 @@ pub enum JoinAction {
 type Round = BTreeMap<String, Result<Profile, String>>;
 
 /// A node's progress towards membership. Public for the simulator only.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Joining {
     /// The configured members, without incarnations.

@@ -15,7 +15,6 @@ impl<C> Replica<C> {
     }
 
     /// Whether the applied state records a pop on `redeliver-keys`, or an offer to a waiter. For tests only.
-    #[doc(hidden)]
     pub fn has_unconfirmed_pops(&self) -> bool {
         self.cx.store.next_redelivery().is_some() || self.cx.store.waiters().offers_len() > 0
     }

@@ -10,7 +10,6 @@ use crate::transport::Profile;
 
 impl<C> Replica<C> {
     /// Records that a member has data. While its log is empty, this node then votes only for nodes that have some.
-    #[doc(hidden)]
     pub fn on_cluster_exists(&mut self) {
         self.roster.cluster_exists();
         self.restrict_founding();
@@ -71,21 +70,18 @@ impl<C> Replica<C> {
     }
 
     /// Turns on `cluster.auto_join`.
-    #[doc(hidden)]
     pub fn with_joining(mut self, joining: Option<Joining>) -> Replica<C> {
         self.cx.options.auto_join = joining.is_some();
         Replica { joining, ..self }
     }
 
     /// Returns the exchanges that are due. Call it in each iteration.
-    #[doc(hidden)]
     pub fn advance_joining(&mut self) -> Vec<JoinAction> {
         let joining = self.joining.as_mut();
         joining.map_or_else(Vec::new, |joining| joining.advance(&self.cx, &self.roster))
     }
 
     /// Handles an authenticated node's profile, and returns the response. Call it before [`work`](Self::work).
-    #[doc(hidden)]
     pub fn on_join_request(&mut self, node: &Profile) -> Option<Profile> {
         let joining = self.joining.as_mut()?;
         joining.learn_from(node);
@@ -100,7 +96,6 @@ impl<C> Replica<C> {
     }
 
     /// Handles the result of [`JoinAction::Exchange`].
-    #[doc(hidden)]
     pub fn on_join_response(
         &mut self,
         address: String,
@@ -112,7 +107,6 @@ impl<C> Replica<C> {
     }
 
     /// Handles the end of [`JoinAction::Store`].
-    #[doc(hidden)]
     pub fn on_join_stored(&mut self, record: JoinRecord) {
         if let Some(joining) = &mut self.joining {
             joining.on_stored(&mut self.cx, record);

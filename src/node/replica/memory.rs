@@ -98,7 +98,6 @@ impl<C> Replica<C> {
     }
 
     /// The name and size of each account of the ledger. Public for the simulator only.
-    #[doc(hidden)]
     pub fn memory_accounts(&self) -> Vec<(&'static str, u64)> {
         let ledger = self.cx.memory.ledger();
         Vec::from(Account::ALL.map(|(account, name)| (name, ledger.held(account))))

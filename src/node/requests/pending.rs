@@ -1,6 +1,6 @@
 //! Pending requests for the leader: proposed here, forwarded to the leader, or parked until there is one.
 //!
-//! Each write gets exactly one reply, whose claim depends on its state. A parked write was never proposed; a proposed
+//! Each request gets exactly one reply, whose claim depends on its state. A parked one was never proposed; a proposed
 //! one may be committed until another entry is known to have replaced it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

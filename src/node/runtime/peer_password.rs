@@ -15,8 +15,8 @@ use crate::transport::{PeerPassword, Secret, StoredSecret};
 /// In the data directory. It holds [`Secret::encode`], and only its owner can read it.
 pub(super) const SECRET_NAME: &str = "peer-secret";
 
-/// The level to which the log has raised the cluster. A leader proposes a level only after every member was upgraded,
-/// so the entry need not be committed.
+/// The level to which the log has raised the cluster. A leader proposes one above the floor only for a new cluster, or
+/// after every member was upgraded, so the entry need not be committed.
 pub(super) fn logged_level(loaded: &Loaded) -> FeatureLevel {
     let raised = |entry: &Entry| match &entry.payload {
         Payload::Command(bytes) => match decode_control(bytes)? {

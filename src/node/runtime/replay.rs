@@ -93,7 +93,6 @@ impl Replayed {
 impl<F: Fs> Loaded<F> {
     /// Loads a data directory and applies its log up to the applied mark, as a server does. Also returns the function
     /// that starts the Raft core after those entries. Public for the simulator only.
-    #[doc(hidden)]
     pub fn replay(
         fs: F,
         options: &storage::Options,

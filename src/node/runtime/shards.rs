@@ -138,8 +138,7 @@ pub(crate) async fn announce_leader(node: &Node, transport: &Transport) {
     }
 }
 
-/// Sends a request to the running nodes of all shards, first to those of this one. A node that fails, or is of an
-/// earlier release, is left out.
+/// Sends a request to the running nodes of all shards, first to those of this one. A node that fails is left out.
 async fn call_all(
     node: &Node,
     transport: &Transport,

@@ -48,7 +48,7 @@ function verdictOf(frame) {
   if (frame.health === "healthy") {
     return { tone: "good", title: "Healthy", text: tolerance(voters.length - needed) };
   }
-  const spare = leader?.view?.protection?.failures_tolerated;
+  const spare = leader?.view?.protection.failures_tolerated;
   const text = "The cluster has a leader, but a member or link needs attention.";
   return { tone: "warn", title: "Degraded", text: spare === undefined ? text : `${text} ${tolerance(spare)}` };
 }
@@ -79,7 +79,7 @@ function problemsOf(frame) {
   /** @type {Map<string, { text: string, ids: number[] }>} */
   const groups = new Map();
   for (const { id, view } of frame.members) {
-    for (const text of view?.problems.concat(view.deletion ?? [], view.protection?.warnings ?? []) ?? []) {
+    for (const text of view?.problems.concat(view.deletion ?? [], view.protection.warnings ?? []) ?? []) {
       const key = text.replace(/ for \d+ s/, "");
       groups.set(key, { text, ids: [...(groups.get(key)?.ids ?? []), id] });
     }

@@ -119,7 +119,7 @@ const COLUMNS = {
  * @param {MemberView} view
  */
 function cpuBetween(before, view) {
-  const [from, to] = [before?.resources?.cpu_seconds, view.resources?.cpu_seconds];
+  const [from, to] = [before?.resources.cpu_seconds, view.resources.cpu_seconds];
   if (typeof from !== "number" || typeof to !== "number") return null;
   if (before?.history.cursor.started_ms !== view.history.cursor.started_ms) return null;
   return ((to - from) * 1000) / Math.max(1, view.at_ms - before.at_ms);
@@ -133,8 +133,8 @@ function cpuBetween(before, view) {
  */
 function outcomesBetween(before, view) {
   const isSameProcess = before?.history.cursor.started_ms === view.history.cursor.started_ms;
-  const earlier = new Map(isSameProcess ? before?.resources?.lease_reads : []);
-  return (view.resources?.lease_reads ?? []).map(([outcome, count]) => [outcome, count - (earlier.get(outcome) ?? 0)]);
+  const earlier = new Map(isSameProcess ? before?.resources.lease_reads : []);
+  return (view.resources.lease_reads ?? []).map(([outcome, count]) => [outcome, count - (earlier.get(outcome) ?? 0)]);
 }
 
 /**
@@ -154,14 +154,13 @@ export function renderResources(frame, frames) {
   const columns = Object.entries(COLUMNS).filter(([name]) => isUsed[name] ?? true);
   const rows = frame.members.map((member) => {
     const { id, view } = member;
-    if (view?.resources) {
+    if (view) {
       /** @param {Frame | undefined} earlier */
       const viewIn = (earlier) => earlier?.members.find((other) => other.id === id)?.view;
       const [cpu, outcomes] = [cpuBetween(viewIn(cpuStart), view), outcomesBetween(viewIn(readsStart), view)];
       return { ...view.resources, id, at_ms: view.at_ms, cpu, outcomes };
     }
-    const reason = view ? "not reported" : stateOf(frame, member);
-    const note = html("td", { class: "muted", colspan: columns.length - 1 }, reason);
+    const note = html("td", { class: "muted", colspan: columns.length - 1 }, stateOf(frame, member));
     return html("tr", {}, html("td", {}, html("b", {}, id)), note);
   });
   patch(find("resources", HTMLElement), ...table(Object.fromEntries(columns), rows));

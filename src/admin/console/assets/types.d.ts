@@ -45,8 +45,8 @@ interface MemberView {
   bytes: number;
   problems: string[];
   deletion?: string;
-  resources?: Resources;
-  protection?: Protection;
+  resources: Resources;
+  protection: Protection;
   shards?: ShardView[];
   peers: { id: number; link: Link | null; progress: Progress | null }[];
   history: { cursor: Cursor; events: RaftEvent[]; samples: Sample[]; messages: Traced[] };

@@ -3,9 +3,6 @@
 //! The execution budget assumes five copies of what a script stores: in Lua's heap, the write commands, the entry, the
 //! state and the feed. The reply, and a command that only removes or moves data, are in at most two buffers at a time,
 //! so they count two fifths. The record of each changed key counts too, because it is longer than a short command.
-//!
-//! Below feature level 5 a member may parse all commands at once, so everything counts in full. Each command beyond the
-//! fixed limits then also counts its parsed form.
 
 use crate::base::limits::{EXECUTION_MAX_BYTES, EXECUTION_MIN_BYTES, SCRIPT_COPIES};
 use crate::kv::apply::encoding::FIXED_FIELDS_BYTES;
@@ -16,10 +13,6 @@ const PASSING_COPIES: usize = 2;
 
 /// The record of a change, in the journal and in the feed history. A message takes about as much.
 const EVENT_BYTES: usize = 120;
-
-/// The memory of a parsed write command, and of each of its keys with the record of its change.
-const PARSED_COMMAND_BYTES: usize = 128;
-const PARSED_KEY_BYTES: usize = 64;
 
 /// The maximum number of keys in all write commands, without an execution budget.
 const WRITTEN_KEYS_MAX: usize = 2 * STEPS_MAX;
@@ -68,8 +61,6 @@ impl Charges {
             };
             // The allowance for fixed fields would double a short command.
             1 + (copies * (length - FIXED_FIELDS_BYTES) + events * EVENT_BYTES) / SCRIPT_COPIES
-        } else if self.commands > STEPS_MAX || self.keys > WRITTEN_KEYS_MAX {
-            length + PARSED_COMMAND_BYTES + keys * PARSED_KEY_BYTES
         } else {
             length
         };
@@ -79,7 +70,7 @@ impl Charges {
     /// Fails if the commands so far and a reply of this length are too large.
     #[inline]
     pub(super) fn check_entry(&self, reply_bytes: usize) -> Result<(), Error> {
-        if !self.execution.is_some() {
+        if self.execution.is_none() {
             return self.check_length(self.counted_bytes + reply_bytes);
         }
         self.check_length(self.counted_bytes + reply_bytes / SCRIPT_COPIES * PASSING_COPIES)?;

@@ -54,10 +54,9 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         8 => BASE("PEXPIRE") Expire { key: Bytes, at: Moment, condition: ExpireCondition }
-            in Scope::Key(key), ONLY_REMOVES | KEEPS_DATA | BOUND_BY_ARGUMENTS
-                | when(matches!(at, Moment::In(1..)) && *condition == ExpireCondition::default(), SPARES_RESERVED);
+            in Scope::Key(key), ONLY_REMOVES | KEEPS_DATA | BOUND_BY_ARGUMENTS;
         9 => BASE("PERSIST") Persist { key: Bytes }
-            in Scope::Key(key), KEEPS_DATA | BOUND_BY_ARGUMENTS | SPARES_RESERVED;
+            in Scope::Key(key), KEEPS_DATA | BOUND_BY_ARGUMENTS;
         11 => BASE("# advances time, and removes what has expired") ExpireDue { limit: u32 }
             in Scope::Internal, ONLY_REMOVES | NO_DEDUP;
     }

@@ -67,7 +67,7 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         140 => V2("LPUSH or RPUSH") ListPush { key: Bytes, end: End, if_present: bool, elements: Items<Bytes> }
-            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED | ADDS_ITEMS;
+            in Scope::Key(key), BOUND_BY_ARGUMENTS | ADDS_ITEMS;
         141 => V2("LPOP or RPOP") ListPop { key: Bytes, end: End, count: Option<u64> }
             in Scope::Key(key), RETURNS_VALUES | ONLY_REMOVES | BOUND_BY_KEYS;
         142 => V2("LMPOP") ListMultiPop { keys: Vec<Bytes>, end: End, count: u64 }

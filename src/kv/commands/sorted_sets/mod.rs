@@ -73,9 +73,9 @@ operations! {
     writes {
         120 => V2("ZADD")
             SortedAdd { key: Bytes, only: Conditions, counts_updates: bool, members: Items<(Bytes, Score)> }
-            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED | SORTS_ITEMS;
+            in Scope::Key(key), BOUND_BY_ARGUMENTS | SORTS_ITEMS;
         121 => V2("ZINCRBY") SortedIncrement { key: Bytes, only: Conditions, member: Bytes, by: Score }
-            in Scope::Key(key), BOUND_BY_ARGUMENTS | SPARES_RESERVED;
+            in Scope::Key(key), BOUND_BY_ARGUMENTS;
         122 => V2("ZREM") SortedRemove { key: Bytes, members: Items<Bytes> }
             in Scope::Key(key), ONLY_REMOVES | BOUND_BY_ARGUMENTS | PACKED;
         123 => V2("ZPOPMIN or ZPOPMAX") SortedPop { key: Bytes, end: End, count: Option<u64> }

@@ -26,10 +26,10 @@ operations! {
             key: Bytes, claimant: Claimant, ids: Vec<StreamId>, time: ClaimTime, count: Option<u64>, is_forced: bool,
             last_id: StreamId
         } in Scope::Key(key),
-            KEEPS_DATA | RETURNS_VALUES | EDITS_PENDING | SPARES_RESERVED | when(*is_forced, ADDS_RECORDS);
+            KEEPS_DATA | RETURNS_VALUES | EDITS_PENDING | when(*is_forced, ADDS_RECORDS);
         203 => V3("XAUTOCLAIM") AutoClaim {
             key: Bytes, claimant: Claimant, first: StreamId, count: u64
-        } in Scope::Key(key), RETURNS_VALUES | KEEPS_DATA | EDITS_PENDING | UNKNOWN_MEMORY | SPARES_RESERVED;
+        } in Scope::Key(key), RETURNS_VALUES | KEEPS_DATA | EDITS_PENDING | UNKNOWN_MEMORY;
     }
     reads {}
 }

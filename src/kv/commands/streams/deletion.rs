@@ -33,12 +33,12 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         193 => V3("XACK") StreamAcknowledge { key: Bytes, group: Bytes, ids: Vec<StreamId> }
-            in Scope::Key(key), ONLY_REMOVES | EDITS_PENDING | SPARES_RESERVED;
+            in Scope::Key(key), ONLY_REMOVES | EDITS_PENDING;
         194 => V3("XDEL") StreamDelete { key: Bytes, ids: Vec<StreamId> }
-            in Scope::Key(key), ONLY_REMOVES | EDITS_MIDDLE | SPARES_RESERVED;
+            in Scope::Key(key), ONLY_REMOVES | EDITS_MIDDLE;
         195 => V3("XDELEX or XACKDEL") StreamDeleteEach {
             key: Bytes, group: Option<Bytes>, references: References, ids: Vec<StreamId>
-        } in Scope::Key(key), ONLY_REMOVES | RETURNS_VALUES | EDITS_MIDDLE | EDITS_PENDING | SPARES_RESERVED;
+        } in Scope::Key(key), ONLY_REMOVES | RETURNS_VALUES | EDITS_MIDDLE | EDITS_PENDING;
     }
     reads {}
 }

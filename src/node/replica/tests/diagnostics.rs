@@ -149,21 +149,13 @@ fn snapshots_and_membership_changes_are_recorded() {
 }
 
 #[test]
-fn each_member_reports_its_own_resources_and_a_view_without_them_is_accepted() {
+fn each_member_reports_its_own_resources() {
     let mut world = led_by_node_1();
     world.free_space(3, 123_456);
-    let mut view = cluster(&mut world, 2, None);
-    let member = view["members"][2].as_object_mut().unwrap();
-    member.remove("state").unwrap();
-    let resources = member["view"]
-        .as_object_mut()
-        .unwrap()
-        .remove("resources")
-        .unwrap();
+    let view = cluster(&mut world, 2, None);
+    let resources = &view["members"][2]["view"]["resources"];
     assert_eq!(resources["disk_free_bytes"], 123_456);
     assert_eq!(resources["data_limit_bytes"], Value::Null);
-    let older: ClusterView = serde_json::from_value(view).unwrap();
-    assert!(older.members[2].view.as_ref().unwrap().resources.is_none());
 }
 
 #[test]
