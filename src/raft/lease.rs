@@ -14,8 +14,8 @@
 //! because a new quorum may not include those that promised. Promises delay every failover, so voters stop making them
 //! while the hold is enough.
 //!
-//! The promise is used until the log has a hold time, or with a distant quorum. It outlasts term changes, reconnections and
-//! restarts, in all of which the usual rule against deposing a leader is forgotten.
+//! The promise is used until the log has a hold time, or with a distant quorum. It outlasts term changes, reconnections
+//! and restarts, in all of which the usual rule against deposing a leader is forgotten.
 
 use std::collections::VecDeque;
 
