@@ -353,7 +353,7 @@ fn a_node_that_is_behind_delays_other_consumers_once() {
 
 #[test]
 #[ignore = "slow"]
-fn a_waiter_whose_offer_was_undone_ignores_a_key_of_another_type() {
+fn a_waiter_whose_offer_was_undone_keeps_waiting_beside_a_key_of_another_type() {
     let mut world = start();
     let mut client = world.block(2, "BLPOP text q 0");
     world.pass(100);
@@ -368,5 +368,6 @@ fn a_waiter_whose_offer_was_undone_ignores_a_key_of_another_type() {
     assert_eq!(client.text(), "waits");
     world.burst(1, "RPUSH q y");
     world.pass(100);
-    assert_eq!(client.text(), "q y");
+    // As in Redis 7.4, an element makes the whole command run again.
+    assert!(client.text().starts_with("WRONGTYPE"));
 }
