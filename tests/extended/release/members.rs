@@ -113,7 +113,7 @@ fn record(release: &Release, into: &Path) {
         let segments = fs::read_dir(cluster.data_folder(1).join("log")).unwrap();
         let mut contents = segments.filter_map(|file| fs::read(file.unwrap().path()).ok());
         let is_written = contents.any(|bytes| bytes.windows(11).any(|text| text == b"uncommitted"));
-        is_written.then_some(()).ok_or(status)
+        is_written.then_some(()).ok_or(Box::new(status))
     });
 
     let replies = state.lasting.into_iter();
