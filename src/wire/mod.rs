@@ -14,7 +14,7 @@ pub mod peer;
 pub(crate) mod shards;
 pub(crate) mod split;
 
-#[allow(missing_docs, clippy::all)]
+#[allow(missing_docs, unreachable_pub, clippy::all)]
 mod proto {
     #[rustfmt::skip]
     pub(crate) mod disk;
