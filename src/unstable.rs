@@ -198,6 +198,14 @@ pub fn service(node: Node, options: client::Options, seed: u64) -> Arc<Service> 
     service
 }
 
+/// Sets `cluster.delivery` and `cluster.delivery_except`.
+pub fn configure_delivery(options: &mut MachineOptions, mode: &str, except: &'static str) {
+    options.delivery = crate::kv::DeliveryMode::parse(mode).map(|mode| crate::kv::DeliveryKeys {
+        mode,
+        except: Some(except.into()),
+    });
+}
+
 /// Sets `redis.mode = "sentinel"`.
 pub fn use_sentinel_mode(options: &mut MachineOptions, service: &Service) {
     options.redis_mode = RedisMode::Sentinel;

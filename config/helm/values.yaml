@@ -31,8 +31,8 @@ stopDelaySeconds: 10
 # `standalone` makes each node look like one plain Redis, as programs that have only the Service's address may need.
 # Sentinel and Cluster clients then cannot connect. Choose `sentinel` if all use Sentinel. Empty means `auto`.
 redisMode: ""
-# With `at-least-once`, a failure repeats a popped job instead of losing it. See docs/guides/queues.md. Empty leaves the
-# cluster's setting as it is, which is `at-most-once` at first.
+# With `at-most-once`, a failure loses a popped job instead of repeating it. See docs/guides/queues.md. Empty leaves the
+# cluster's setting as it is, which is `at-least-once` at first.
 delivery: ""
 # The databases whose keys may be evicted when memory is full, as in [1]. See docs/guides/caches.md. Empty leaves the
 # cluster's setting as it is.

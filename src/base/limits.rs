@@ -73,6 +73,10 @@ pub(crate) const PROXY_STATE_MAX_BYTES: usize = 32 << 20;
 /// How long a proxy lets a client wait for a leader.
 pub(crate) const PROXY_PATIENCE_MS: u64 = 15_000;
 
+/// How long a recorded pop waits for a link that is silent or lost. It leaves TCP the time to resend after an outage
+/// that the proxy has waited out.
+pub(crate) const LINKED_POP_MS: u64 = 2 * PROXY_PATIENCE_MS;
+
 /// The maximum size of the writes that wait to reach the leader.
 pub(crate) const PARKED_MAX_BYTES: usize = 2 * VALUE_MAX_BYTES;
 

@@ -110,7 +110,9 @@ pub(crate) use commands::legacy::offers::AcceptOffer;
 pub(crate) use commands::legacy::reservations::TakeReserved;
 pub(crate) use commands::offers::SettleOffer;
 pub(crate) use commands::pubsub::{GetEventFilter, RelayMessages};
-pub(crate) use commands::redelivery::{GetRedeliverKeys, ReturnOverdue, SettleReceipts};
+pub(crate) use commands::redelivery::{
+    Confirmation, GetRedeliverKeys, Reclaim, ReturnOverdue, SettleReceipts,
+};
 pub(crate) use commands::returns::ReturnPopped;
 pub(crate) use commands::routing::{Aggregation, Fanout};
 pub(crate) use commands::shard::{AssignSlots, BeginSplit, CompleteSplit, Fence, SetRoster};
@@ -143,7 +145,7 @@ pub(crate) use state::cache::{CacheCounts, Excess, Policies, Policy};
 pub(crate) use state::databases::DatabaseSize;
 pub(crate) use state::db::{Db, DbMut};
 pub(crate) use state::defragment::Defragmentation;
-pub(crate) use state::delivery::DeliveryMode;
+pub(crate) use state::delivery::{DeliveryMode, RecordedKeys};
 pub(crate) use state::digests::UsersDigest;
 pub(crate) use state::estimate::MemoryEstimate;
 pub(crate) use state::garbage::BulkDeletion;
@@ -157,7 +159,7 @@ pub(crate) use state::sha::Sha;
 pub(crate) use state::shard::Shard;
 pub(crate) use state::split::Split;
 pub(crate) use state::stored_users::{LEVEL_9_MARK, StoredUser, StoredUsers, USER_RULES_MAX, UserRule};
-pub(crate) use state::unconfirmed::{REDELIVER_AFTER_MS, RedeliveryCounts};
+pub(crate) use state::unconfirmed::{PopFate, REDELIVER_AFTER_MS, RedeliveryCounts};
 pub(crate) use state::user::User;
 pub(crate) use state::victims::{Candidates, Sources};
 pub(crate) use state::view::settings::ReplicatedSettings;

@@ -9,6 +9,8 @@ use crate::base::platform;
 pub struct SendQueue {
     /// The bytes that were written and that the peer's TCP stack has not acknowledged. 0 if the kernel does not tell.
     pub unacknowledged_bytes: u64,
+    /// Those of them that are known not to have left this host.
+    pub unsent_bytes: u64,
     /// Whether the connection has ended, so that they never will be.
     pub is_closed: bool,
     /// Whether none of them is in flight, because the peer's receive buffer is full.
@@ -20,10 +22,16 @@ impl SendQueue {
         // This comes first, so that the number of bytes is final if it is set.
         let is_closed = socket.peer_addr().is_err();
         let bytes = platform::unacknowledged_bytes(socket).unwrap_or(0);
+        let unsent_bytes = if bytes > 0 {
+            platform::unsent_bytes(socket).unwrap_or(0)
+        } else {
+            0
+        };
         SendQueue {
             unacknowledged_bytes: bytes,
+            unsent_bytes,
             is_closed,
-            is_paused: bytes > 0 && platform::unsent_bytes(socket) == Some(bytes),
+            is_paused: bytes > 0 && unsent_bytes == bytes,
         }
     }
 }

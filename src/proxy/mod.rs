@@ -56,8 +56,11 @@
 //! A client that sends one request at a time never waits, and its notes carry nothing.
 //!
 //! **6. A lost link returns no pop**, because the journal may deliver it. An open link judges delivery by the send
-//! queue of the client's socket, which the proxy reports. The proxy sends nothing again for a client that has closed,
-//! whose library may have resent the write.
+//! queue of the client's socket, which the proxy reports. The next link confirms the recorded pops that the checkpoint
+//! has answered, and renews each other one before it writes its reply. The leader keeps those records for 30 s.
+//!
+//! The proxy sends nothing again for a client that has closed, whose library may have resent the write. It opens one
+//! more link only if that client has all its replies, and some of its pops may be unconfirmed.
 //!
 //! **7. Subscriptions resume without a gap.** Every node keeps its recent messages, and a checkpoint has the
 //! subscriber's position. If the messages from there are gone, the node closes the connection.

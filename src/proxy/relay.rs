@@ -89,6 +89,7 @@ pub struct Relay {
     written_bytes: u64,
     has_input_ended: bool,
     is_client_gone: bool,
+    has_dropped_output: bool,
     is_stopping: bool,
     /// Whether its unanswered input has met a lost link or an outage, and no link has served it since.
     is_delayed: bool,
@@ -154,7 +155,7 @@ impl Relay {
     /// The client's connection has failed.
     pub fn on_client_gone(&mut self) {
         (self.has_input_ended, self.is_client_gone) = (true, true);
-        self.output = Buffer::default();
+        self.has_dropped_output |= !std::mem::take(&mut self.output).is_empty();
         if let Some(link) = self.link.as_deref_mut().filter(|link| link.is_open) {
             link.end();
             link.owes_report = true;
@@ -280,7 +281,7 @@ impl Relay {
             }
             return (link.owes_report && link.outgoing.len() < WINDOW_BYTES).then_some(Step::Report);
         }
-        let is_done = self.has_input_ended && !self.saved.has_unanswered();
+        let is_done = self.has_input_ended && !self.saved.has_unanswered() && !self.must_confirm();
         if let Some(close) = self.close.or(is_done.then_some(Close::ByClient)) {
             let has_left = close == Close::NoLeader && self.has_input_ended;
             return self.output.is_empty().then_some(Step::Finish(if has_left {
@@ -291,6 +292,11 @@ impl Relay {
         }
         self.unlinked_since_ms = leader.is_ok().then(|| self.unlinked_since_ms.unwrap_or(now_ms));
         self.dial_if_due(now_ms, leader.ok()?)
+    }
+
+    /// Whether a client that has closed needs another link, without which the elements of its last pops would return.
+    fn must_confirm(&self) -> bool {
+        self.saved.checkpoint().has_pops && self.saved.can_resume() && !self.has_dropped_output
     }
 
     fn limit(&self, bytes: usize) -> usize {
@@ -363,7 +369,8 @@ impl Relay {
     fn release(&mut self, link: &mut Link) {
         let output = std::mem::take(&mut link.held);
         match self.is_client_gone {
-            true => link.owes_report |= !output.is_empty(),
+            true if output.is_empty() => {}
+            true => (link.owes_report, self.has_dropped_output) = (true, true),
             false => self.output.unsplit(output),
         }
     }
@@ -415,7 +422,7 @@ impl Relay {
         let [first, second, ..] = self.token;
         let delay_ms = match self.failures {
             0 => 0,
-            _ if !self.saved.is_waiting() => {
+            _ if !self.saved.is_waiting() && !self.has_input_ended => {
                 IDLE_DELAY_MS.start
                     + u64::from(u16::from_le_bytes([first, second]))
                         % (IDLE_DELAY_MS.end - IDLE_DELAY_MS.start)

@@ -131,6 +131,9 @@ pub(crate) struct Checkpoint {
     /// Opaque to the proxy.
     #[prost(bytes = "bytes", tag = "7")]
     pub(crate) position: Bytes,
+    /// Whether the output has pops that are not confirmed. If the link is lost, only the next can confirm them.
+    #[prost(bool, tag = "8")]
+    pub(crate) has_pops: bool,
 }
 
 /// A change of the connection's state, which is a sorted map that is opaque to the proxy.

@@ -1,12 +1,16 @@
 //! The setting `delivery`, and how replicated settings are read.
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use raftline::kv::FeatureLevel;
+use socket2::SockRef;
 use support::client::Reply;
 use support::cluster::Cluster;
+use support::sidecar::Sidecar;
 use support::wait::{SOON, let_pass, wait_for, wait_until};
 use support::workload::{Roaming, meanwhile};
 
@@ -28,7 +32,7 @@ fn config_get_by_name_gives_the_acknowledged_value_or_without_a_quorum_the_appli
     let settings = [
         ("cache-databases", "3"),
         ("databases", "20"),
-        ("delivery", "at-least-once"),
+        ("delivery", "at-most-once"),
         ("delivery-except", "sem:*"),
         ("maxmemory", "1073741824"),
         ("notify-keyspace-events", "xE"),
@@ -77,7 +81,7 @@ fn config_get_by_name_gives_the_acknowledged_value_or_without_a_quorum_the_appli
     }
     assert_eq!(setting(&cluster, followers[0], "maxmem*"), "1073741824");
     let texts = cluster.call(followers[0], "CONFIG GET *").into_texts();
-    assert!(texts.chunks(2).any(|pair| pair == ["delivery", "at-least-once"]));
+    assert!(texts.chunks(2).any(|pair| pair == ["delivery", "at-most-once"]));
 
     // A node without a state must not report the default.
     cluster.kill_9(followers[0]);
@@ -105,7 +109,7 @@ fn the_configuration_applies_when_it_changes() {
 
 #[test]
 fn clients_that_give_up_on_a_frozen_node_take_no_job() {
-    let mut cluster = Cluster::builder(3).steady().set("cluster", AT_LEAST_ONCE).start();
+    let mut cluster = Cluster::builder(3).steady().start();
     cluster.await_level(FeatureLevel::LATEST.0);
     let node = cluster.follower();
     assert_eq!(cluster.call(node, "RPUSH q a b c d e"), Reply::Integer(5));
@@ -128,12 +132,46 @@ fn clients_that_give_up_on_a_frozen_node_take_no_job() {
     });
 }
 
+/// Linux delays the acknowledgement of a reply, so that of a closing client is often overtaken by its reset.
+#[test]
+fn a_client_that_reads_its_job_and_resets_the_connection_keeps_it() {
+    let cluster = Cluster::start(1);
+    let proxy = Sidecar::start(&cluster.addresses(), &[]).ready();
+    let direct = cluster.addresses()[0];
+    for (address, wait_ms) in [
+        (direct, 0),
+        (direct, 400),
+        (proxy.address, 0),
+        (proxy.address, 400),
+    ] {
+        for _ in 0..3 {
+            let mut socket = TcpStream::connect(address).unwrap();
+            socket.set_read_timeout(Some(SOON)).unwrap();
+            for _ in 0..20 {
+                socket.write_all(b"PING\n").unwrap();
+                socket.read_exact(&mut [0; b"+PONG\r\n".len()]).unwrap();
+            }
+            socket.write_all(b"BRPOP q 0\n").unwrap();
+            let_pass(Duration::from_millis(wait_ms));
+            assert_eq!(cluster.call(1, "RPUSH q job"), Reply::Integer(1));
+            socket
+                .read_exact(&mut [0; b"*2\r\n+q\r\n+job\r\n".len()])
+                .unwrap();
+            SockRef::from(&socket).set_linger(Some(Duration::ZERO)).unwrap();
+        }
+    }
+    let stats = || cluster.call(1, "INFO stats").into_texts();
+    wait_for("the confirmations", SOON, || {
+        stats().contains(&"unconfirmed_pops:0".into()).then_some(())
+    });
+    assert!(stats().contains(&"redelivered_elements:0".into()));
+}
+
 #[test]
 #[ignore = "slow"]
 fn workers_get_every_job_although_the_leader_is_killed() {
     const JOBS: usize = 5000;
-    let mut cluster = Cluster::builder(3).set("cluster", AT_LEAST_ONCE).start();
-    cluster.await_level(FeatureLevel::LATEST.0);
+    let mut cluster = Cluster::start(3);
     let fill = format!("EVAL \"for i = 1, {JOBS} do redis.call('LPUSH', 'q', i) end\" 0");
     assert_eq!(cluster.call(1, &fill), Reply::Nothing);
     let (addresses, done) = (cluster.addresses(), Mutex::new(BTreeSet::new()));

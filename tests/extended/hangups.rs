@@ -58,40 +58,29 @@ fn an_isolated_leader_closes_the_connections_that_it_rejects() {
 
 /// The node must not wait for the request timeout, which here outlasts the test.
 #[test]
-fn with_delivery_at_least_once_an_isolated_leader_closes_all_that_wait_for_it() {
+fn an_isolated_leader_closes_the_workers_that_wait_for_it() {
     let cluster = Cluster::builder(3)
         .proxied()
         .set("limits", "request_timeout = \"10m\"")
         .start();
-    cluster.await_level(FeatureLevel::LATEST.0);
     let old = cluster.leader();
-    assert_eq!(
-        cluster.call(old, "CONFIG SET delivery at-least-once"),
-        Reply::ok()
-    );
-    let [mut blocked, mut acknowledging, mut pipelined] = [(); 3].map(|()| library(&cluster, old));
-    let (mut unnamed, mut person) = (cluster.client(old), cluster.client(old));
+    let [mut blocked, mut pipelined, mut writer] = [(); 3].map(|()| library(&cluster, old));
+    let mut unnamed = cluster.client(old);
+    assert_eq!(cluster.call(old, "RPUSH jobs a b c"), Reply::Integer(3));
     send(&mut blocked, &["BRPOP q 0"]);
-    await_blocked(&mut person, 1);
-    for request in ["MULTI", "ZREM unacked_index t", "HDEL unacked t"] {
-        assert_eq!(call(&mut acknowledging, request).unwrap().code(), None);
-    }
+    await_blocked(&mut cluster.client(old), 1);
 
     cluster.proxy().set_cut(old, cluster.ids_without(old), true);
-    send(&mut acknowledging, &["EXEC"]);
-    send(&mut pipelined, &["INCR a", "GET a", "LPUSH q job", "PING"]);
-    send(&mut unnamed, &["INCR b"]);
-    person.send("INCR c").unwrap();
-    for mut client in [blocked, acknowledging, pipelined, unnamed] {
+    send(&mut pipelined, &["LPOP jobs", "RPOP jobs", "PING"]);
+    send(&mut unnamed, &["LPOP jobs"]);
+    send(&mut writer, &["INCR n"]);
+    for mut client in [blocked, pipelined, unnamed] {
         assert_eq!(client.receive().unwrap_err().kind(), ErrorKind::UnexpectedEof);
     }
-    let reply = person.receive().unwrap();
-    assert!(
-        matches!(reply.code(), Some("UNKNOWNRESULT" | "CLUSTERDOWN")),
-        "{reply:?}"
-    );
-    let error = call(&mut cluster.client(old), "INCR b").unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
+    cluster.proxy().set_cut(old, cluster.ids_without(old), false);
+    assert_eq!(writer.receive().unwrap(), Reply::Integer(1));
+    let length = || cluster.call(old, "LLEN jobs");
+    wait_for("the jobs", SOON, || (length() == Reply::Integer(3)).then_some(()));
 }
 
 #[test]

@@ -223,8 +223,7 @@ fn a_single_node_has_a_durable_id_by_its_first_acknowledged_write() {
 fn a_backup_keeps_redeliver_keys_and_the_unconfirmed_pops() {
     let mut cluster = Cluster::start(1);
     wait_for("the setting", SOON, || {
-        (cluster.call(1, "CONFIG SET redeliver-keys jobs delivery at-least-once") == Reply::ok())
-            .then_some(())
+        (cluster.call(1, "CONFIG SET redeliver-keys jobs delivery at-most-once") == Reply::ok()).then_some(())
     });
     assert_eq!(cluster.call(1, "RPUSH jobs lost"), Reply::Integer(1));
     let script = "EVAL \"redis.call('LPOP', 'jobs') redis.call('SET', 'jobs', 'x')\" 0";
@@ -241,7 +240,7 @@ fn a_backup_keeps_redeliver_keys_and_the_unconfirmed_pops() {
     let setting = client.call("CONFIG GET delivery redeliver-keys").unwrap();
     assert_eq!(
         setting.into_texts(),
-        ["delivery", "at-least-once", "redeliver-keys", "jobs"]
+        ["delivery", "at-most-once", "redeliver-keys", "jobs"]
     );
     assert_eq!(client.call("DEL jobs").unwrap(), Reply::Integer(1));
     assert_eq!(

@@ -67,17 +67,14 @@ impl Counts {
             .collect()
     }
 
-    /// The promises of `delivery at-least-once` that these counts break.
+    /// The promises for direct clients that these counts break.
     pub fn violations(&self, application: &Application, fault: Fault) -> Vec<&'static str> {
         let (library, has_recipe) = (application.library, application.settings == Settings::Recipe);
         let is_counter = library == Library::Counter;
         let checks = [
             (self.added == 0, "no job was added"),
             (self.lost > 0 && must_lose_nothing(application), "jobs were lost"),
-            (
-                self.exits > 0 && (has_recipe || library == Library::Celery),
-                "a worker exited",
-            ),
+            (self.exits > 0 && has_recipe, "a worker exited"),
             (
                 self.repeated > 0 && is_counter && has_recipe,
                 "an increment that was sent once was repeated",

@@ -22,10 +22,8 @@ const SENTINEL_PORT: u16 = 26379;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Server {
-    /// raftline with its defaults
-    Raftline,
-    /// raftline with `delivery at-least-once`
-    AtLeastOnce,
+    /// raftline with `redis.mode = "sentinel"`, and otherwise its defaults
+    Sentinel,
     /// raftline with its defaults, behind `raftline proxy`
     Proxy,
     /// Valkey with Sentinel
@@ -69,12 +67,6 @@ impl<'a> Hosts<'a> {
         }
         hosts.start_missing();
         hosts.await_health();
-        if server == Server::AtLeastOnce {
-            wait_until("the setting", SOON, || {
-                let reply = call((address(1), PORT).into(), "CONFIG SET delivery at-least-once");
-                if reply == "OK" { Ok(()) } else { Err(reply) }
-            });
-        }
         hosts
     }
 
@@ -208,10 +200,15 @@ impl<'a> Hosts<'a> {
                         address(id)
                     )
                 };
+                let mode = if self.server == Server::Sentinel {
+                    "[redis]\nmode = \"sentinel\"\n"
+                } else {
+                    ""
+                };
                 format!(
                     "[node]\nid = {host}\ndata_dir = \"data\"\n[listen]\nclient = \"{own}:{PORT}\"\n\
                      peer = \"{own}:7239\"\nallow_unauthenticated_clients = true\nallow_plaintext_peers = true\n\
-                     [cluster]\nname = \"{SERVICE}\"\nmembers = [{}]\n",
+                     [cluster]\nname = \"{SERVICE}\"\nmembers = [{}]\n{mode}",
                     HOSTS.map(member).join(", ")
                 )
             }

@@ -49,7 +49,7 @@ pub struct Options {
     /// Only these settings of the libraries
     #[arg(long, value_delimiter = ',')]
     settings: Vec<Settings>,
-    /// Run only `at-least-once` and `proxy`, and fail if their counts break a promise
+    /// Run only `sentinel` and `proxy`, and fail if their counts break a promise
     #[arg(long)]
     check: bool,
     /// Keep the files and logs
@@ -90,10 +90,10 @@ pub fn run(arguments: &Arguments) {
         return assert!(!options.check, "nothing was checked");
     };
     let mut servers = selected(&options.servers).to_vec();
-    servers.retain(|server| !options.check || matches!(server, Server::AtLeastOnce | Server::Proxy));
+    servers.retain(|server| !options.check || matches!(server, Server::Sentinel | Server::Proxy));
     assert!(
         !servers.is_empty(),
-        "--check needs at-least-once or proxy among --servers"
+        "--check needs sentinel or proxy among --servers"
     );
     let records = thread::scope(|scope| {
         let start = |&server| scope.spawn(move || Record::measure(arguments, installation, server));

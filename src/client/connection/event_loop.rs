@@ -45,6 +45,8 @@ pub(super) struct Connection<'a, S> {
     pub(super) cx: Context<'a>,
     gate: Gate<'a>,
     pub(super) writer: Writer<'a, S>,
+    /// Whether the node was cut off when the connection last checked its pops for that.
+    was_cut_off: bool,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
@@ -57,6 +59,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let cx = Context::new(service, session, opened_after);
         Connection {
             gate: Gate::default(),
+            was_cut_off: false,
             writer: Writer::new(&cx, socket),
             cx,
         }
@@ -85,13 +88,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 check::supervise_wait(cx)?;
             }
             let replies = self.writer.write_ready(cx).await?;
+            self.writer.supervise_deliveries(cx);
             if cx.link.is_some() {
                 if cx.tracking.is_some() {
                     Box::pin(self.writer.invalidate_recovered(cx)).await?;
                 }
                 reply::put_checkpoint(cx);
             }
-            self.writer.supervise_deliveries(cx);
             cx.update_budget();
             // A spent quantum may have left complete requests in the buffer, which come before the next read.
             let has_yielded = cx.quantum.yield_if_spent().await;
@@ -110,6 +113,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             if decode::receives_too_much(cx) && decode::accepts_input(cx) {
                 reject_incomplete(cx, exceeds_free_memory());
                 continue;
+            }
+            self.was_cut_off = cx.deliveries.has_unsent() && cx.service.node.availability().is_cut_off();
+            if self.was_cut_off {
+                reply::release_worker(cx);
             }
             if is_done(cx) {
                 return self.writer.close(cx).await;
@@ -180,7 +187,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Waits for the next event and handles it.
     async fn wait(&mut self, cancelled: Pin<&mut impl Future>, last_active: &mut Instant) -> io::Result<()> {
-        let Connection { cx, gate, writer } = self;
+        let Connection {
+            cx,
+            gate,
+            writer,
+            was_cut_off,
+        } = self;
         let (service, phase, is_idle) = (cx.service, cx.input.phase(), cx.pipeline.is_empty());
         let may_read = decode::accepts_input(cx);
         let read_bytes = decode::prepare_read(cx, may_read);
@@ -190,6 +202,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let starved_since = cx.input.set_starved(may_time_out);
         let idle_limit = idle_timeout(cx, is_starved).filter(|_| is_idle && !gate.load.is_waiting());
         let (is_waiter, poll_at, awaits_proxy) = (writer.socket.is_waiter(), cx.poll_at(), cx.awaits_proxy());
+        let awaits_pop = cx.deliveries.has_unsent() && cx.link.is_none();
         let is_held_up = !may_read && phase == Phase::Open && cx.blocked.is_none() && !cx.contact.has_ended;
         let subscriber =
             (cx.subscriber.as_deref()).filter(|own| !own.awaits_reply(cx.pipeline.first_ticket()));
@@ -220,6 +233,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 service.counters.on_idle_closed();
                 return Err(timed_out("idle for too long"));
             }
+            () = cut_off(service, *was_cut_off), if awaits_pop => {}
             () = reached(poll_at), if poll_at.is_some() => {}
             () = Link::acknowledged(cx.link.as_deref()), if awaits_proxy => {
                 cx.clock.on_written();
@@ -363,6 +377,11 @@ fn idle_timeout(cx: &Context<'_>, is_starved: bool) -> Option<Duration> {
 async fn elapsed(service: &Service, since: Option<Instant>, duration: Duration) {
     let since = since.unwrap_or_else(Instant::now);
     Box::pin(service.pauses.timeout_from(since, duration, pending::<()>())).await;
+}
+
+/// Completes when the node becomes cut off, or has a leader again. Like [`elapsed`], it keeps its state out of the task.
+async fn cut_off(service: &Service, was_cut_off: bool) {
+    Box::pin(service.node.availability().cut_off_changed(was_cut_off)).await;
 }
 
 /// Like [`elapsed`], until a point in real time.

@@ -130,10 +130,8 @@ pub(crate) async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin>(
 /// Waits briefly until the log has the fate of every pop. Call it once all connections have ended, before the node
 /// stops.
 pub(crate) async fn finish_serving(service: &Service) {
-    tokio::join!(
-        service.receipts.flush(),
-        state::unsent_pops::flush_unsent_pops(service)
-    );
+    state::unsent_pops::flush_unsent_pops(service).await;
+    service.receipts.flush().await;
 }
 
 #[cfg(test)]

@@ -96,6 +96,8 @@ fn attach(cx: &mut Context<'_>, link: &Accepted, position: Position) {
     let anchor = decode_reply(position.anchor).map_or_else(|_| OnceLock::new(), OnceLock::from);
     link.pipe.lock().acknowledged = last.answered;
     cx.pipeline.start_at(first);
+    let pops = cx.service.node.links().journal().pops_of(link.id.token);
+    cx.deliveries.on_linked(pops, last.answered);
     cx.confirmation.end();
     cx.session.client().details().db = cx.database.current();
     cx.link = Some(Box::new(Link {

@@ -74,7 +74,7 @@ async fn current_status(node: &Node) -> Option<Box<Status>> {
 
 async fn await_leader(service: &Service, query: &Discovery, status: &mut Box<Status>) {
     let node = &service.node;
-    let gives_up = service.redis_mode() == RedisMode::Sentinel || node.delivers_at_least_once();
+    let gives_up = service.redis_mode() == RedisMode::Sentinel;
     while Topology::new(status, "").expects_leader() || query.is_sentinel() && status.versions.awaits_drain {
         let availability = node.availability();
         if availability.rejects_all() || gives_up && availability.is_out_of_service() {

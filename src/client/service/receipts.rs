@@ -1,8 +1,10 @@
-//! Settles the receipts of this node's connections in batches, and renews those whose replies are still on their way.
+//! Settles the receipts of this node's connections, and renews those whose replies are still on their way.
 //!
-//! A task runs while there are receipts. Losing one here is safe: the leader then returns its elements.
+//! A confirmation goes to the node at once, which logs it together with another entry. Returns and renewals are rare,
+//! and are ordinary writes, as are all confirmations below level 9. A task batches them while there are receipts.
+//! Losing a receipt here is safe: the leader then returns its elements.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,17 +13,12 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::base::lock;
-use crate::kv::{REDELIVER_AFTER_MS, Reply, SettleReceipts, Write};
-use crate::node::{Node, Outcome};
+use crate::kv::{Confirmation, FeatureLevel, REDELIVER_AFTER_MS, Reclaim, Reply, SettleReceipts, Write};
+use crate::node::{Node, Outcome, Task};
 
 /// The pause between two batches, and after a failed one.
 const BATCH_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// With `delivery at-least-once`, every consumer pays for the batches, each of which may take a sync of its own. The
-/// pause is then this multiple of the last batch's time, up to a bound. A longer one repeats more pops after a crash.
-const PAUSE_FACTOR: u32 = 20;
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// How long a batch holds up the next. Two waits in the leader's queue could together exceed a pop's deadline.
 const OVERLAP_AFTER: Duration = Duration::from_millis(250);
@@ -46,8 +43,9 @@ pub(crate) struct Receipts {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Those that connections have yet to confirm or return.
-    held: BTreeSet<u64>,
+    /// Those that connections have yet to confirm or return, each with its number of holders. A client's new link can
+    /// start before its last one has ended.
+    held: BTreeMap<u64, u32>,
     confirmed: Vec<u64>,
     returned: Vec<u64>,
     renewed_at: Option<Instant>,
@@ -65,27 +63,62 @@ impl Receipts {
     /// Keeps a receipt from expiring. The caller must confirm or return it.
     pub(crate) fn hold(self: &Arc<Self>, receipt: u64) {
         let mut state = lock(&self.state);
-        state.held.insert(receipt);
+        *state.held.entry(receipt).or_default() += 1;
         if !std::mem::replace(&mut state.is_running, true) {
             tokio::spawn(Arc::clone(self).run());
         }
     }
 
-    /// Confirms the delivery of these replies, or else returns their elements.
-    pub(crate) fn settle(&self, receipts: impl Iterator<Item = u64>, is_delivered: bool) {
+    /// Says which replies have left this host, and which have arrived. The former stay held.
+    pub(crate) fn confirm(&self, mut confirmation: Confirmation) {
+        if confirmation.sent.is_empty() && confirmation.delivered.is_empty() {
+            return;
+        }
         let state = &mut *lock(&self.state);
         // A retry under ONCE has the same receipt as the first attempt, and only the first outcome counts.
-        let own = receipts.filter(|receipt| state.held.remove(receipt));
-        match is_delivered {
-            true => state.confirmed.extend(own),
-            false => state.returned.extend(own),
+        confirmation
+            .delivered
+            .retain(|receipt| state.held.remove(receipt).is_some());
+        if !(self.has_level_9() && self.node.tell(Task::Confirm(Box::new(confirmation.clone())))) {
+            state.confirmed.extend(confirmation.delivered);
         }
     }
 
-    /// Stops renewing these receipts.
+    /// Returns the elements of these replies.
+    pub(crate) fn give_back(&self, receipts: impl Iterator<Item = u64>) {
+        let state = &mut *lock(&self.state);
+        state
+            .returned
+            .extend(receipts.filter(|receipt| state.held.remove(receipt).is_some()));
+    }
+
+    /// Stops renewing these receipts for the caller.
     pub(crate) fn release(&self, receipts: impl Iterator<Item = u64>) {
         let held = &mut lock(&self.state).held;
-        receipts.for_each(|receipt| _ = held.remove(&receipt));
+        for receipt in receipts {
+            if let Some(holders @ 2..) = held.remove(&receipt) {
+                held.insert(receipt, holders - 1);
+            }
+        }
+    }
+
+    /// Renews a receipt that may have expired. Returns whether its elements are still out, if the cluster says.
+    pub(crate) async fn reclaim(&self, receipt: u64) -> Option<bool> {
+        if !self.has_level_9() {
+            return Some(true);
+        }
+        match self
+            .node
+            .ask(Write::new(Reclaim { receipt }.into(), None).into())
+            .await?
+        {
+            Outcome::Reply(Reply::Integer(held)) => Some(held > 0),
+            _ => None,
+        }
+    }
+
+    fn has_level_9(&self) -> bool {
+        self.node.published().level() >= Some(FeatureLevel::V9)
     }
 
     /// Waits until all receipts are settled in the log, or for [`FLUSH_MAX`].
@@ -96,9 +129,7 @@ impl Receipts {
             }
         };
         if timeout(FLUSH_MAX, settled).await.is_err() {
-            tracing::warn!(
-                "failed to confirm the last pops on redeliver-keys; their elements will be redelivered"
-            );
+            tracing::warn!("failed to settle the last recorded pops; their elements will be redelivered");
         }
     }
 
@@ -126,8 +157,6 @@ impl Receipts {
             }
             pause = if has_failed {
                 RETRY_INTERVAL
-            } else if self.node.delivers_at_least_once() {
-                (start.elapsed() * PAUSE_FACTOR).clamp(BATCH_INTERVAL, PAUSE_MAX)
             } else {
                 BATCH_INTERVAL
             };
@@ -156,8 +185,8 @@ impl State {
     fn take_batches(&mut self, now: Instant) -> Vec<SettleReceipts> {
         let mut renewed: Vec<u64> = Vec::new();
         if self.renewed_at.is_none_or(|at| at + RENEW_INTERVAL <= now) {
-            renewed.extend(self.held.range(..=self.old_up_to));
-            self.old_up_to = self.held.last().copied().unwrap_or(self.old_up_to);
+            renewed.extend(self.held.range(..=self.old_up_to).map(|(receipt, _)| receipt));
+            self.old_up_to = self.held.keys().next_back().copied().unwrap_or(self.old_up_to);
             self.renewed_at = Some(now);
         }
         let (confirmed, mut returned) = (
@@ -185,8 +214,6 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::testing::deliver_at_least_once;
-    use crate::node::Answer;
 
     #[test]
     fn a_held_receipt_is_renewed_every_second_until_it_is_settled() {
@@ -195,7 +222,7 @@ mod tests {
             // Each is held for a range of time. The last is settled too soon to need a renewal.
             let spans = [(1, 0..3500), (2, 1005..5500), (3, 4900..5400)];
             let held = spans.into_iter().filter(|(_, span)| span.contains(&ms));
-            state.held = held.map(|(receipt, _)| receipt).collect();
+            state.held = held.map(|(receipt, _)| (receipt, 1)).collect();
             for batch in state.take_batches(start + Duration::from_millis(ms)) {
                 renewals.extend(batch.renewed.iter().map(|receipt| (ms, *receipt)));
             }
@@ -204,30 +231,13 @@ mod tests {
         assert_eq!(renewals, expected);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn with_delivery_at_least_once_the_batches_take_a_small_part_of_the_time() {
-        for (is_set, expected_ms) in [(false, 5), (true, 40)] {
-            let (node, mut queue) = Node::channel(16);
-            if is_set {
-                deliver_at_least_once(&node);
-            }
-            let receipts = Receipts::new(node);
-            [1, 2].into_iter().for_each(|receipt| receipts.hold(receipt));
-            receipts.settle([1].into_iter(), true);
-            let first = queue.recv_tasks().await.unwrap();
-            receipts.settle([2].into_iter(), true);
-            sleep(Duration::from_millis(2)).await;
-            let (outcome, at, start) = (Outcome::Reply(Reply::Ok), first.at, Instant::now());
-            first
-                .answers
-                .send(Answer {
-                    ticket: 0,
-                    outcome,
-                    at,
-                })
-                .unwrap();
-            queue.recv_tasks().await.unwrap();
-            assert_eq!(start.elapsed().as_millis(), expected_ms);
+    #[tokio::test]
+    async fn a_receipt_stays_held_by_the_next_link_when_the_last_releases_it() {
+        let receipts = Receipts::new(Node::channel(16).0);
+        [7, 7].into_iter().for_each(|receipt| receipts.hold(receipt));
+        for expected in [1, 0] {
+            receipts.release([7].into_iter());
+            assert_eq!(lock(&receipts.state).held.len(), expected);
         }
     }
 
@@ -237,7 +247,7 @@ mod tests {
         let (receipts, mut pending) = (Receipts::new(node), Vec::new());
         for receipt in [1, 2] {
             receipts.hold(receipt);
-            receipts.settle([receipt].into_iter(), true);
+            receipts.give_back([receipt].into_iter());
             pending.extend(
                 timeout(Duration::from_secs(60), queue.recv_tasks())
                     .await
@@ -245,6 +255,6 @@ mod tests {
             );
         }
         assert_eq!(pending.len(), 2);
-        assert!(lock(&receipts.state).confirmed.is_empty());
+        assert!(lock(&receipts.state).returned.is_empty());
     }
 }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::kv::{Budget, DbIndex, History, Reply, Statement, Store, User, Write};
+use crate::kv::{Budget, DbIndex, FeatureLevel, History, Reply, Statement, Store, User, Write};
 use crate::node::engine::Statistics;
 use crate::node::{
     Answer, Feeds, Member, MemberProgress, Node, Outcome, Queue, Role, Stamp, Status, Task, Tasks,
@@ -48,7 +48,10 @@ impl Fake {
         let (node, queue) = Node::channel(16);
         // Bounded by what one test sends.
         let (seen, batches) = mpsc::unbounded_channel();
-        queue.shared.published.update_settings(&Store::at_latest_level());
+        queue
+            .shared
+            .published
+            .update_settings(&Store::at_level(FeatureLevel::LATEST));
         let peer = Arc::new(OnceLock::new());
         tokio::spawn(drive(queue, seen, delay, adjust, Arc::clone(&peer)));
         let service = Service::new(node, options);
@@ -98,7 +101,10 @@ async fn drive(
     adjust: fn(&mut Status),
     peer: Arc<OnceLock<Arc<Service>>>,
 ) {
-    let (mut store, feeds) = (Store::at_latest_level(), queue.shared.open_feeds(History::new(0)));
+    let (mut store, feeds) = (
+        Store::at_level(FeatureLevel::LATEST),
+        queue.shared.open_feeds(History::new(0)),
+    );
     while let Some(submission) = next_submission(&mut queue, &feeds).await {
         seen.send(submission.requests.len()).ok();
         if !delay.is_zero() {
@@ -130,6 +136,7 @@ fn outcome(task: Task, store: &mut Store, feeds: &Feeds, peer: Option<&Arc<Servi
     match task {
         Task::Write(write) | Task::Script(write, _) => apply(store, feeds, &write),
         Task::Read(read, db, user, _) => serve_read(store, db, &read, &user),
+        Task::Confirm(confirmation) => apply(store, feeds, &Write::new((*confirmation).into(), None)),
         Task::Census(request, _) => census(peer, &request),
         Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime | Task::Split(_) => Outcome::Reply(Reply::Ok),
         // There are no followers.

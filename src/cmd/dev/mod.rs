@@ -68,7 +68,7 @@ pub(super) struct Arguments {
 /// What the configuration of each node says.
 #[derive(Debug, Args)]
 struct Choices {
-    /// What happens to a popped job if its reply may not have arrived [default: at-most-once]
+    /// What happens to a popped job if its reply may not have arrived [default: at-least-once]
     #[arg(long, value_parser = ["at-most-once", "at-least-once"])]
     delivery: Option<String>,
     /// What kind of Redis the nodes appear to be [default: auto]

@@ -13,7 +13,7 @@ pub(super) struct Choices {
     /// What kind of Redis the nodes appear to be [default: auto]
     #[arg(long, value_name = "MODE")]
     redis_mode: Option<RedisMode>,
-    /// What happens to a popped job if its reply may not have arrived [default: at-most-once]
+    /// What happens to a popped job if its reply may not have arrived [default: at-least-once]
     #[arg(long)]
     delivery: Option<Delivery>,
     /// The databases whose keys may be evicted when memory is full [default: none]

@@ -19,8 +19,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::kv::commands::collections::tables::TableSample;
 use crate::kv::{
-    Db, EvictKeys, ExpireDue, LogEntry, Mutation, Read, RenewLease, Scope, SettleOffer, SettleReceipts,
-    UpdateWaiters,
+    Confirmation, Db, EvictKeys, ExpireDue, LogEntry, Mutation, Read, RenewLease, Scope, SettleOffer,
+    SettleReceipts, UpdateWaiters,
 };
 
 /// What a run of consecutive entries can change. The caller bounds their size.
@@ -101,7 +101,7 @@ impl PendingChanges {
                 } else if let Some(receipts) = part.as_op::<SettleReceipts>() {
                     return receipts.returned.is_empty();
                 } else {
-                    return part.is::<ExpireDue>() || part.is::<SettleOffer>();
+                    return part.is::<ExpireDue>() || part.is::<SettleOffer>() || part.is::<Confirmation>();
                 }
             }
         }

@@ -8,6 +8,12 @@ use bytes::Bytes;
 use crate::kv::{Dedup, Reply, Write};
 
 impl Write {
+    /// Whether `delivery` may cover it.
+    #[inline]
+    pub(crate) fn is_whole_pop(&self) -> bool {
+        self.dedup.is_none() && self.mutation.is_any_pop()
+    }
+
     /// Whether [`Write::undo_pop`] may apply to it.
     pub(crate) fn is_pop(&self) -> bool {
         self.dedup.is_none() && self.mutation.popped_from().is_some()

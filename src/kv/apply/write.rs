@@ -344,7 +344,7 @@ impl Store {
             return reply;
         }
         if self.delivers_at_least_once() {
-            budget.is_for_whole_pop = write.dedup.is_none() && write.mutation.is_any_pop();
+            budget.is_for_whole_pop = write.is_whole_pop();
         }
         self.count_lookups(write.db(self).lookups_of_write(&write.mutation));
         let reply = write

@@ -35,13 +35,13 @@ impl WriteOp for SetDelivery {
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, user: &User) -> Result<Reply, Error> {
-        let old = db.read().store().unconfirmed.delivery().clone();
-        let delivery = Delivery {
-            mode: self.mode.unwrap_or(old.mode),
-            except: self.except.as_deref().map_or(Ok(old.except), parse_except)?,
-            configured: old.configured,
-            is_mode_configured: old.is_mode_configured && self.mode.is_none(),
-        };
+        let mut delivery = db.read().store().unconfirmed.delivery().clone();
+        if let Some(except) = &self.except {
+            delivery.except = parse_except(except)?;
+        }
+        if let Some(mode) = self.mode {
+            delivery.choose(mode, db.read().store().level());
+        }
         set_with_policy(db, &self.others, self.policy, budget, user)?;
         let store = db.store_mut();
         if let Some(bytes) = self.max_memory_bytes {
@@ -88,6 +88,7 @@ impl DeliveryKeys {
                 except: self.except.as_deref().map_or(Ok(kept), parse_except)?,
                 configured: self.digest(),
                 is_mode_configured: true,
+                is_declined: false,
             });
         }
         Ok(())

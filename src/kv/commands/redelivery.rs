@@ -13,13 +13,13 @@ use std::num::NonZeroU64;
 
 use super::collections::prelude::*;
 use super::waiters::min_returned_expiry;
-use crate::kv::Store;
 use crate::kv::codec::fields::put_bytes;
 use crate::kv::ops::budget::LOOKUP_BYTES;
 use crate::kv::state::timed::Timed;
 use crate::kv::state::unconfirmed::{
-    PATTERNS_MAX_BYTES, POPPED_ELEMENT_BYTES, Patterns, Pop, PopId, REDELIVER_AFTER_MS, pop_id,
+    PATTERNS_MAX_BYTES, POPPED_ELEMENT_BYTES, Patterns, Pop, PopFate, PopId, REDELIVER_AFTER_MS,
 };
+use crate::kv::{FeatureLevel, Store};
 
 operations! {
     writes {
@@ -29,6 +29,11 @@ operations! {
             SettleReceipts { confirmed: Vec<u64>, returned: Vec<u64>, renewed: Vec<u64> }
             in Scope::Internal, ONLY_REMOVES;
         183 => V3("redeliver-keys") ReturnOverdue {} in Scope::Internal, ONLY_REMOVES;
+        // The replies that have left their node's host, and those that have arrived.
+        189 => V9("the confirmation of pops") #[derive(Clone, Default, PartialEq, Eq)]
+            Confirmation { sent: Vec<u64>, delivered: Vec<u64> } in Scope::Internal, ONLY_REMOVES;
+        // Renews a receipt before its reply is written. Replies 0 if it is too late.
+        179 => V9("the renewal of a pop") Reclaim { receipt: u64 } in Scope::Internal, ONLY_REMOVES;
     }
     reads {
         // No entry has `true` in the field, which only keeps the encoding.
@@ -99,7 +104,7 @@ impl Db<'_> {
         budget.spend(key.len() * pattern_bytes)?;
         let setting = match patterns {
             Some(patterns) if patterns.matches(key) => "on redeliver-keys",
-            _ if is_whole && unconfirmed.delivery().covers(key) => "with delivery at-least-once",
+            _ if is_whole && !unconfirmed.delivery().excepts(key) => "with delivery at-least-once",
             _ => return Ok(None),
         };
         let expiry = match self.get(key) {
@@ -138,6 +143,7 @@ impl Db<'_> {
         (count > 0).then(|| Pop {
             db: self.index(),
             deadline_ms: next_deadline(self),
+            fate: PopFate::Open,
             count,
             encoded: encoded.into_boxed_slice().into(),
         })
@@ -168,13 +174,18 @@ impl DbMut<'_> {
 }
 
 impl Store {
-    /// Undoes the open offers and the unconfirmed pops, whose elements no client is known to have. Only for a copy of
-    /// the state that is written in a format without them.
+    /// Undoes the open offers and the pops that were not sent, whose elements no client is known to have. Only for a
+    /// copy of the state that is written in a format without them.
     pub(crate) fn return_revocable_pops(&mut self) -> Result<(), Error> {
         let budget = &mut Budget::unlimited();
         let rows = Vec::from_iter(std::mem::take(&mut self.waiters).rows().cloned());
         self.undo_offers(&rows, true, budget)?;
-        let pops = self.unconfirmed.pops().map().iter();
+        let pops = self
+            .unconfirmed
+            .pops()
+            .map()
+            .iter()
+            .filter(|(_, pop)| pop.fate != PopFate::Sent);
         let pops = Vec::from_iter(pops.map(|(id, pop)| (*id, pop.clone())));
         undo_all(&mut self.db_mut(DbIndex::ZERO), pops, true, budget)
     }
@@ -192,20 +203,31 @@ fn elements_in(bytes: u64) -> u64 {
 /// Removes the pops of these receipts from the table. An unknown receipt was settled before.
 fn take(db: &mut DbMut<'_>, receipts: &[u64], budget: &mut Budget) -> Result<Vec<(PopId, Pop)>, Error> {
     let (unconfirmed, mut pops) = (&mut db.store_mut().unconfirmed, Vec::new());
-    for &index in receipts {
-        let ids = pop_id(index, 0)..=pop_id(index, u64::MAX);
+    for &receipt in receipts {
         loop {
-            let next = unconfirmed.pops().map().iter_from(ids.start()).next();
-            let Some(id) = next.map(|(id, _)| *id).filter(|id| ids.contains(id)) else {
+            let Some((id, _)) = unconfirmed.of_receipt(receipt).next() else {
                 break;
             };
             if let Some(pop) = unconfirmed.remove(id) {
-                budget.check_slice(1 + pop.encoded.len() / LOOKUP_BYTES as usize)?;
+                budget.check_slice(pop.lookups())?;
                 pops.push((id, pop));
             }
         }
     }
     Ok(pops)
+}
+
+impl Pop {
+    /// The work of changing or removing its record, which includes hashing it.
+    fn lookups(&self) -> usize {
+        1 + self.encoded.len() / LOOKUP_BYTES as usize
+    }
+}
+
+/// The most work of visiting all records, in lookups.
+fn reach_of_all(db: Db<'_>) -> u64 {
+    let pops = db.store().unconfirmed.pops();
+    pops.len() as u64 + pops.bytes() / LOOKUP_BYTES
 }
 
 /// Records a pop again, with a new deadline.
@@ -231,6 +253,14 @@ fn undo_all(
             .and_then(|mut db| undo(&mut db, &pop, has_failed))
         {
             Some(count) => db.store_mut().count_redelivered(count),
+            None if db.read().store().level() >= FeatureLevel::V9 => postpone(
+                db,
+                id,
+                Pop {
+                    fate: PopFate::Returning,
+                    ..pop
+                },
+            ),
             None => postpone(db, id, pop),
         }
     }
@@ -297,10 +327,9 @@ impl WriteOp for SettleReceipts {
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
-        let pops = db.store().unconfirmed.pops();
         Some(match self.returned.is_empty() {
-            true => pops.len() as u64 + pops.bytes() / LOOKUP_BYTES,
-            false => elements_in(pops.bytes()),
+            true => reach_of_all(db),
+            false => elements_in(db.store().unconfirmed.pops().bytes()),
         })
     }
 
@@ -315,6 +344,57 @@ impl WriteOp for SettleReceipts {
         }
         let returned = take(db, &self.returned, budget)?;
         undo_all(db, returned, false, budget).map(|()| Reply::Ok)
+    }
+}
+
+/// It may arrive late and more than once, so it leaves alone a pop that is returning.
+impl WriteOp for Confirmation {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
+    }
+
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
+        Some(reach_of_all(db))
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let (unconfirmed, mut own) = (&mut db.store_mut().unconfirmed, Vec::new());
+        for (receipts, is_delivered) in [(&self.delivered, true), (&self.sent, false)] {
+            for &receipt in receipts {
+                let pops = unconfirmed.of_receipt(receipt);
+                own.extend(pops.map(|(id, pop)| (id, pop.fate, pop.lookups())));
+                for (id, fate, lookups) in own.drain(..) {
+                    budget.check_slice(lookups)?;
+                    match fate {
+                        PopFate::Open | PopFate::Sent if is_delivered => drop(unconfirmed.remove(id)),
+                        PopFate::Open => unconfirmed.mark_sent(id),
+                        PopFate::Sent | PopFate::Returning => {}
+                    }
+                }
+            }
+        }
+        Ok(Reply::Ok)
+    }
+}
+
+impl WriteOp for Reclaim {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        Cost::NONE.with_reach(u64::MAX)
+    }
+
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
+        Some(reach_of_all(db))
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let record = db.read().store().receipt(self.receipt);
+        let is_held = record.is_some_and(|(fate, _)| fate != PopFate::Returning);
+        if is_held {
+            for (id, pop) in take(db, &[self.receipt], budget)? {
+                postpone(db, id, pop);
+            }
+        }
+        Ok(Reply::Integer(is_held.into()))
     }
 }
 
@@ -333,8 +413,10 @@ impl WriteOp for ReturnOverdue {
         while let Some(id) = store.unconfirmed.pops().first_due(store.time_ms)
             && let Some(pop) = store.unconfirmed.remove(id)
         {
-            budget.check_slice(1 + pop.encoded.len() / LOOKUP_BYTES as usize)?;
-            overdue.push((id, pop));
+            budget.check_slice(pop.lookups())?;
+            if pop.fate != PopFate::Sent {
+                overdue.push((id, pop));
+            }
         }
         undo_all(db, overdue, true, budget).map(|()| Reply::Ok)
     }

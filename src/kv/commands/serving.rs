@@ -54,7 +54,7 @@ impl Store {
         let Statement::Write(write) = op.attempt(only_key) else {
             return None;
         };
-        let needs_receipt = || self.unconfirmed.covers(source, write.is_any_pop());
+        let needs_receipt = || self.records_pop(source, write.is_any_pop());
         let is_full = self.waiters.is_full() || self.unconfirmed.is_full() && needs_receipt();
         let is_blocked = is_full || self.import().is_some() || budget.is_exceeded();
         if is_blocked || write.validation_error(self.size_limits()).is_some() {

@@ -133,18 +133,24 @@ impl Reply {
     }
 
     /// Adds the receipt for the recorded pops that the reply reports. The client's node removes it.
-    #[cold]
     pub(in crate::kv) fn with_receipt(self, receipt: u64) -> Reply {
         tagged(RECEIPT, [Reply::Integer(receipt.cast_signed()), self])
+    }
+
+    #[inline]
+    pub(crate) fn receipt(&self) -> Option<u64> {
+        let Reply::List(list) = self else { return None };
+        match &list[..] {
+            [Reply::Text(tag), Reply::Integer(receipt), _] if tag == RECEIPT => Some(receipt.cast_unsigned()),
+            _ => None,
+        }
     }
 
     /// The reverse of [`Reply::with_receipt`]. Other replies are left alone.
     #[inline]
     pub(crate) fn take_receipt(&mut self) -> Option<u64> {
-        let Reply::List(list) = self else { return None };
-        let receipt = match &list[..] {
-            [Reply::Text(tag), Reply::Integer(receipt), _] if tag == RECEIPT => receipt.cast_unsigned(),
-            _ => return None,
+        let (Some(receipt), Reply::List(list)) = (self.receipt(), &mut *self) else {
+            return None;
         };
         *self = list.pop()?;
         Some(receipt)

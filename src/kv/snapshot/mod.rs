@@ -31,7 +31,8 @@
 //! **Redelivery.** From level 3, `redeliver-keys` follows the users as one string in chunks of kind 50, unless it
 //! is empty. The unconfirmed pops follow in chunks of kind 51: `index │ position │ database │ deadline │ number of
 //! elements │ pop`, where the last is a string as defined in `commands::redelivery`. From level 7, `delivery` precedes
-//! the pops once it is set, as one string in chunks of kind 52. `state::delivery` defines it.
+//! the pops once it is set, as one string in chunks of kind 52. `state::delivery` defines it. From level 9,
+//! a pop's fate follows its deadline.
 //!
 //! **Waiters.** From level 4, blocked commands follow the pops, in chunks of kind 70. Each is one string, as defined in
 //! `state::waiters`.

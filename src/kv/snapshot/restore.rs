@@ -29,7 +29,7 @@ use crate::kv::state::script_cache::SOURCE_MAX_BYTES;
 use crate::kv::state::store::footprint;
 use crate::kv::state::stored_users::USER_MAX_BYTES;
 use crate::kv::state::timed::Ledger;
-use crate::kv::state::unconfirmed::{Pop, PopId, pop_id};
+use crate::kv::state::unconfirmed::{Pop, PopFate, PopId, pop_id};
 use crate::kv::state::user::NAME_MAX_BYTES;
 use crate::kv::types::{Collection, ValueType};
 use crate::kv::{
@@ -564,6 +564,10 @@ impl Restore {
         let pop = Pop {
             db: reader.field()?,
             deadline_ms: reader.number()?,
+            fate: match self.store.level() >= FeatureLevel::V9 {
+                true => reader.field()?,
+                false => PopFate::Open,
+            },
             count: reader.field()?,
             encoded: Bytes::new(),
         };

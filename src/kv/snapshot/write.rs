@@ -267,7 +267,7 @@ impl<'a> Item<'a> {
                 put_number(out, library.bytes() as u64);
                 &library.encoded
             }
-            Item::Pop(id, pop) => put_pop(out, **id, pop),
+            Item::Pop(id, pop) => put_pop(out, **id, pop, level),
             Item::Record(kind, key, record) => put_record(out, *kind, key, record),
             Item::StreamNodeEntries(count) => put_setting(out, &u64::from(*count)),
             Item::Cache(databases) => put_setting(out, *databases),
@@ -315,9 +315,12 @@ fn put_record<'a>(out: &mut Vec<u8>, kind: u8, key: &Key, record: &'a Record) ->
     bytes
 }
 
-fn put_pop<'a>(out: &mut Vec<u8>, id: PopId, pop: &'a Pop) -> &'a [u8] {
+fn put_pop<'a>(out: &mut Vec<u8>, id: PopId, pop: &'a Pop, level: FeatureLevel) -> &'a [u8] {
     let (index, position) = split_pop_id(id);
     put_numbers(out, [index, position, pop.db.get().into(), pop.deadline_ms]);
+    if level >= FeatureLevel::V9 {
+        pop.fate.encode(out);
+    }
     put_numbers(out, [pop.count.into(), pop.encoded.len() as u64]);
     &pop.encoded
 }

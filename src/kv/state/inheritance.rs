@@ -46,15 +46,15 @@ impl Store {
         self
     }
 
-    /// One of [`Store::INHERITED`] as `CONFIG SET` takes it, unless it has its default. The policy counts only with
-    /// cache databases.
+    /// One of [`Store::INHERITED`] as `CONFIG SET` takes it, unless it is unset. The policy counts only with cache
+    /// databases.
     pub(crate) fn inherited_setting(&self, name: &str) -> Option<Bytes> {
         let (settings, delivery) = (&self.settings, self.unconfirmed.delivery());
         Some(match name {
             "databases" if settings.added_databases > 0 => self.databases().to_string().into(),
             "cache-databases" => settings.cache?.to_string().into(),
             "maxmemory-policy" => settings.cache.and(settings.eviction.policy)?.name().into(),
-            "delivery" if self.delivers_at_least_once() => delivery.mode.name().into(),
+            "delivery" => delivery.chosen()?.name().into(),
             "delivery-except" => delivery.except.as_ref()?.text.clone(),
             "redeliver-keys" => self.unconfirmed.patterns()?.text.clone(),
             _ => return None,
@@ -75,9 +75,7 @@ impl Store {
             "maxmemory-policy" if self.settings.cache.is_some() => {
                 self.set_policy(Policy::parse(text?)?, None)
             }
-            "delivery" if has_delivery => {
-                (delivery.mode, delivery.is_mode_configured) = (DeliveryMode::parse(text?)?, false)
-            }
+            "delivery" if has_delivery => delivery.choose(DeliveryMode::parse(text?)?, self.level()),
             "delivery-except" if has_delivery => delivery.except = Patterns::parse(value).ok()?,
             "redeliver-keys" => self.unconfirmed.set_patterns(value).then_some(())?,
             _ => return None,
@@ -107,7 +105,7 @@ mod tests {
 
     #[test]
     fn adopted_settings_read_back_and_are_inherited() {
-        let mut store = Store::at_latest_level();
+        let mut store = Store::at_level(FeatureLevel::LATEST);
         for (name, value) in Store::INHERITED.into_iter().zip(VALUES) {
             assert_eq!(store.inherited_setting(name), None);
             store.adopt(name, value).unwrap();

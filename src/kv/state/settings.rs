@@ -109,7 +109,7 @@ impl Store {
                 self.settings.events != EventFilter::default(),
             ),
             ("redeliver-keys", self.unconfirmed.patterns().is_some()),
-            ("delivery", self.delivers_at_least_once()),
+            ("delivery", self.unconfirmed.delivery().chosen().is_some()),
             ("delivery-except", self.unconfirmed.delivery().except.is_some()),
             ("cache-databases", self.settings.cache.is_some()),
             (
@@ -166,11 +166,14 @@ impl Store {
 
 #[cfg(test)]
 impl Store {
-    /// An empty store whose level was raised without using a log index.
+    /// It has `delivery at-most-once`, so that the reply to a pop has no receipt.
     pub(crate) fn at_latest_level() -> Store {
-        Store::at_level(FeatureLevel::LATEST)
+        let mut store = Store::at_level(FeatureLevel::LATEST);
+        store.adopt("delivery", b"at-most-once").unwrap();
+        store
     }
 
+    /// An empty store whose level was raised without using a log index.
     pub(crate) fn at_level(level: FeatureLevel) -> Store {
         let mut store = Store::new();
         store.settings.level = level;

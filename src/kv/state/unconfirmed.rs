@@ -4,6 +4,9 @@
 //! The reply to an entry with such pops carries a *receipt*: the entry's index. The client's node settles the receipt
 //! in a later entry. If it does not, the leader returns the elements after their deadline.
 //!
+//! From level 9, the node also says when a reply has left its host. That pop is *sent*, and is forgotten at its
+//! deadline. Until then the node can still return it, with the key's expiry, unless a flush has discarded it.
+//!
 //! The log does not say which node a pop was for. A receipt that is lost in any way is not renewed, so its elements
 //! return. Settling an unknown receipt has no effect, so a node retries those writes after any error.
 
@@ -17,10 +20,12 @@ use crate::base::glob::Glob;
 pub(in crate::kv) use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::base::limits::POPS_MAX;
 pub(super) use crate::base::limits::POPS_MAX_BYTES;
+use crate::kv::codec::fields::Reader;
+use crate::kv::codec::{Field, enum_field};
 use crate::kv::keyspace::hash_words;
 use crate::kv::state::delivery::Delivery;
 use crate::kv::state::timed::{Table, Timed};
-use crate::kv::{DbIndex, Store, User};
+use crate::kv::{DbIndex, Malformed, Store, User};
 
 /// How long a pop stays recorded unless its receipt is renewed.
 pub(crate) const REDELIVER_AFTER_MS: u64 = 5000;
@@ -43,11 +48,23 @@ pub(in crate::kv) fn split_pop_id(id: PopId) -> (u64, u64) {
     ((id >> 64) as u64, id as u64)
 }
 
+/// What the log knows about the reply to a pop. Below level 9, it is always open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PopFate {
+    Open,
+    Sent,
+    /// Its elements wait until their key can take them.
+    Returning,
+}
+
+enum_field!(PopFate, "unknown fate of a pop"; 0 => Open, 1 => Sent, 2 => Returning);
+
 /// What one command removed from one key.
 #[derive(Clone, Debug)]
 pub(in crate::kv) struct Pop {
     pub(in crate::kv) db: DbIndex,
     pub(in crate::kv) deadline_ms: u64,
+    pub(in crate::kv) fate: PopFate,
     /// The number of elements.
     pub(in crate::kv) count: u32,
     /// The key and the elements, as `commands::redelivery` encodes them.
@@ -61,7 +78,7 @@ impl Timed<PopId> for Pop {
 
     fn weight(&self, id: &PopId) -> u64 {
         let ((index, position), db) = (split_pop_id(*id), self.db.get().into());
-        let content = xxh3_64(&self.encoded);
+        let content = xxh3_64(&self.encoded).wrapping_add(self.fate as u64);
         hash_words([index, position, db, self.deadline_ms, self.count.into(), content])
     }
 
@@ -156,14 +173,6 @@ impl Unconfirmed {
         self.settings_weight = of_patterns.wrapping_add(self.delivery.weight());
     }
 
-    /// Whether a pop from this key needs a record. `is_whole` says that it is a whole command.
-    pub(in crate::kv) fn covers(&self, key: &[u8], is_whole: bool) -> bool {
-        self.patterns
-            .as_ref()
-            .is_some_and(|patterns| patterns.matches(key))
-            || is_whole && self.delivery.covers(key)
-    }
-
     pub(in crate::kv) fn pops(&self) -> &Table<PopId, Pop> {
         &self.pops
     }
@@ -193,6 +202,18 @@ impl Unconfirmed {
         let pop = self.pops.remove(&id)?;
         self.by_database.remove(&(pop.db, id));
         Some(pop)
+    }
+
+    pub(in crate::kv) fn mark_sent(&mut self, id: PopId) {
+        self.pops.update(&id, |pop| pop.fate = PopFate::Sent);
+    }
+
+    /// The pops of a receipt.
+    pub(in crate::kv) fn of_receipt(&self, receipt: u64) -> impl Iterator<Item = (PopId, &Pop)> {
+        let later = self.pops.map().iter_from(&pop_id(receipt, 0));
+        later
+            .map(|(id, pop)| (*id, pop))
+            .take_while(move |(id, _)| split_pop_id(*id).0 == receipt)
     }
 
     /// Forgets the pops of a database.
@@ -230,6 +251,21 @@ impl Store {
             unconfirmed_bytes: self.unconfirmed.pops.bytes(),
             redelivered: self.journal.redelivered,
         }
+    }
+
+    /// Whether a pop from this key needs a record. `is_whole` says that it is a whole command.
+    pub(in crate::kv) fn records_pop(&self, key: &[u8], is_whole: bool) -> bool {
+        let unconfirmed = &self.unconfirmed;
+        unconfirmed
+            .patterns()
+            .is_some_and(|patterns| patterns.matches(key))
+            || is_whole && self.delivers_at_least_once() && !unconfirmed.delivery.excepts(key)
+    }
+
+    /// The fate and the deadline of a receipt's first pop. `None` once it is settled.
+    pub(crate) fn receipt(&self, receipt: u64) -> Option<(PopFate, u64)> {
+        let (_, pop) = self.unconfirmed.of_receipt(receipt).next()?;
+        Some((pop.fate, pop.deadline_ms))
     }
 
     /// The pops whose elements may still return to their keys, including those that level 4 has offered to waiters.

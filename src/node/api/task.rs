@@ -13,7 +13,7 @@ use super::request::{Answers, MembershipChange, ReadMode};
 use super::split::SplitStep;
 use super::stages::Stamp;
 use super::withdrawal::{Silence, Withdrawal};
-use crate::kv::{Blocking, DbIndex, Error, Mutation, Read, Scan, Statement, User, Write};
+use crate::kv::{Blocking, Confirmation, DbIndex, Error, Mutation, Read, Scan, Statement, User, Write};
 use crate::raft::{Index, NodeId};
 
 /// One request. Large variants are behind a pointer, because every request is moved several times.
@@ -45,11 +45,13 @@ pub(crate) enum Task {
     },
     /// The writes that undo pops whose replies were never sent, oldest pop first. The node retries them itself.
     Return(Vec<Write>),
+    /// The replies to these recorded pops have left, or have arrived. The node retries until the log has that.
+    Confirm(Box<Confirmation>),
     /// The caller has given up its writes. It has no reply itself.
     Withdraw(Withdrawal),
     /// Replies 1 if the cluster has gone on without this node during that time, or if it cannot find out, and else 0.
     WasAbsent(Silence),
-    /// Replies with the number of pops that the node may still have to undo.
+    /// Replies with the number of pops that the node may still have to undo or to confirm.
     CountReturns,
     /// Replies with the index of the last entry in this node's log.
     LogEnd,
@@ -191,6 +193,7 @@ impl Task {
             Task::Block { .. } | Task::Listing(..) | Task::Settings(..) => true,
             Task::Unblock { .. }
             | Task::Return(_)
+            | Task::Confirm(_)
             | Task::CountReturns
             | Task::LogEnd
             | Task::Withdraw(_)

@@ -35,10 +35,12 @@ pub(crate) fn delivery_problem(cx: &Context, is_behind: bool) -> Option<String> 
         return None;
     }
     match &cx.options.delivery {
-        None => cx.store.has_configured_at_least_once().then(|| {
-            "this node has no cluster.delivery or --delivery, but at-least-once is in force from an earlier \
-             configuration or another node's: add the key, or choose a value with CONFIG SET delivery"
-                .into()
+        None => cx.store.configured_exception().map(|mode| {
+            format!(
+                "this node has no cluster.delivery or --delivery, but {} is in force from an earlier configuration \
+                 or another node's: add the key, or choose a value with CONFIG SET delivery",
+                mode.name()
+            )
         }),
         // A leader is about to apply its own.
         Some(wanted) => (!cx.raft.is_leader() && !wanted.is_applied(&cx.store)).then(|| {

@@ -1,13 +1,18 @@
 //! The leader's part in redelivery: it returns the elements of pops whose receipts no node has settled in time.
+//!
+//! It first renews those of a proxy's clients, whose next link may still deliver them from the journal.
 
 use super::outage::Outages;
-use crate::kv::ReturnOverdue;
+use crate::kv::{ReturnOverdue, SettleReceipts};
 use crate::node::context::{Context, OpenLog};
 use crate::raft::{Term, Ticks};
 
 /// How long the first overdue pop waits for others, and the minimum time between two entries. The pops that one crash
 /// interrupts then return together, which keeps their order.
 const BATCH_MS: u64 = 250;
+
+/// The most receipts in one entry.
+const RENEWED_MAX: usize = 2048;
 
 #[derive(Debug, Default)]
 pub(crate) struct Redelivery {
@@ -35,8 +40,19 @@ impl Redelivery {
         }
         if self.deadline(cx).is_some_and(|at| at <= cx.now.ticks) {
             self.not_before = cx.now.ticks.after(BATCH_MS);
+            let linked = cx.links.journal().renew_pops(&cx.store, cx.time_ms());
+            let renew = |receipts: &[u64]| {
+                let renewed = receipts.to_vec();
+                cx.propose(SettleReceipts {
+                    renewed,
+                    ..SettleReceipts::default()
+                })
+                .is_ok()
+            };
             // After a failure, the pops are still overdue at the next attempt.
-            let _ = cx.propose(ReturnOverdue {});
+            if linked.chunks(RENEWED_MAX).all(renew) {
+                let _ = cx.propose(ReturnOverdue {});
+            }
         }
     }
 

@@ -37,7 +37,7 @@ pub(crate) use open_log::OpenLog;
 pub use options::{APPLY_WRITTEN_BYTES, Options};
 pub(crate) use origin::{Local, Origin};
 pub(crate) use peer_request::{
-    CENSUS, PROBE, PeerRequest, TopicsUpdate, is_for_any_member, is_unordered_write,
+    CENSUS, PROBE, PeerRequest, TopicsUpdate, is_confirmation, is_for_any_member, is_unordered_write,
 };
 pub(crate) use peers::list;
 use peers::{Peers, TimedReport};
@@ -46,7 +46,7 @@ pub(crate) use reply_rate::ReplyRate;
 /// A node waits at least this long for a leader, however fast elections are.
 const GIVE_UP_MIN_MS: u64 = 1000;
 
-/// Whether a node in Sentinel mode, or with `delivery at-least-once`, has had no leader for longer than an election.
+/// Whether a node in Sentinel mode has had no leader for longer than an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
     Normal,

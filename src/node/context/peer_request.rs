@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 
-use crate::kv::WaiterChanges;
+use crate::kv::{Confirmation, WaiterChanges};
 use crate::node::api::{MembershipChange, Silence};
 use crate::raft::{Addresses, Index, NodeId};
 
@@ -32,6 +32,8 @@ pub(crate) enum PeerRequest {
     WentOn(Silence),
     /// Update the copy of a member's subscriptions.
     Topics(TopicsUpdate),
+    /// Keep this confirmation of pops until the log has it. Any member serves it, from feature level 9.
+    Confirm(Confirmation),
 }
 
 /// A page of `feeds::shared_topics`.
@@ -60,6 +62,7 @@ const USES: u8 = 23;
 const USES_FROM: u8 = 24;
 const WENT_ON: u8 = 25;
 const TOPICS: u8 = 26;
+const CONFIRM: u8 = 27;
 /// A diagnostic call, which `diagnostics` decodes and serves even under overload.
 pub(crate) const PROBE: u8 = 32;
 /// A request about clients and subscriptions, which the driver passes to the client layer.
@@ -101,6 +104,12 @@ impl PeerRequest {
                 bytes.put_u8(update.is_first.into());
                 bytes.put_slice(&update.rows);
             }
+            PeerRequest::Confirm(Confirmation { sent, delivered }) => {
+                put_head(&mut bytes, CONFIRM, sent.len() as u64);
+                sent.iter()
+                    .chain(delivered)
+                    .for_each(|receipt| bytes.put_u64(*receipt));
+            }
             PeerRequest::Verify => bytes.put_u8(VERIFY),
             PeerRequest::SyncTime => bytes.put_u8(SYNC_TIME),
             PeerRequest::Replication(index) => put_head(&mut bytes, REPLICATION, index.0),
@@ -127,6 +136,8 @@ impl PeerRequest {
                 .map_err(|error| error.to_string()),
             Some(&WENT_ON) => went_on(bytes.get(1..).unwrap_or_default()),
             Some(&TOPICS) => topics(bytes.slice(1..)).map_err(|error| error.to_string()),
+            Some(&CONFIRM) => confirm(bytes.get(1..).unwrap_or_default())
+                .ok_or_else(|| "a confirmation requires a count and 8-byte receipts".into()),
             Some(&VERIFY) => Ok(PeerRequest::Verify),
             Some(&SYNC_TIME) => Ok(PeerRequest::SyncTime),
             Some(&REPLICATION) => Ok(PeerRequest::Replication(Index(number(bytes)?))),
@@ -143,9 +154,17 @@ pub(crate) fn is_unordered_write(request: &Bytes) -> bool {
     request.first() == Some(&UNORDERED_WRITE)
 }
 
+/// Such a request needs no capacity, and an overloaded node that rejected it would cause repeats.
+pub(crate) fn is_confirmation(request: &Bytes) -> bool {
+    request.first() == Some(&CONFIRM)
+}
+
 /// Whether any member serves the request, not only the leader.
 pub(crate) fn is_for_any_member(request: &Bytes) -> bool {
-    matches!(request.first(), Some(&(HASH_AT | USES | USES_FROM | WENT_ON)))
+    matches!(
+        request.first(),
+        Some(&(HASH_AT | USES | USES_FROM | WENT_ON | CONFIRM))
+    )
 }
 
 fn topics(mut bytes: Bytes) -> Result<PeerRequest, TryGetError> {
@@ -156,6 +175,16 @@ fn topics(mut bytes: Bytes) -> Result<PeerRequest, TryGetError> {
         is_first: bytes.try_get_u8()? != 0,
         rows: bytes,
     }))
+}
+
+fn confirm(bytes: &[u8]) -> Option<PeerRequest> {
+    let ([count, receipts @ ..], []) = bytes.as_chunks() else {
+        return None;
+    };
+    let (sent, delivered) = receipts.split_at_checked(u64::from_be_bytes(*count).try_into().ok()?)?;
+    let [sent, delivered] =
+        [sent, delivered].map(|list| list.iter().copied().map(u64::from_be_bytes).collect());
+    Some(PeerRequest::Confirm(Confirmation { sent, delivered }))
 }
 
 /// Appends the kind and the first argument.
@@ -234,6 +263,10 @@ mod tests {
             PeerRequest::Waiters(WaiterChanges::default()),
             PeerRequest::Uses(Bytes::from_static(&[1; 13])),
             PeerRequest::UsesFrom(9),
+            PeerRequest::Confirm(Confirmation {
+                sent: vec![7],
+                delivered: vec![5, 6],
+            }),
             PeerRequest::WentOn(Silence {
                 start_ago_ms: 7,
                 end_ago_ms: 2,
@@ -255,6 +288,8 @@ mod tests {
             &[WAITERS, 1],
             &[WENT_ON, 0, 0, 0, 0, 0, 0, 0, 4, 0],
             &[ADD, 1],
+            &[CONFIRM, 0, 0, 0, 0, 0, 0, 0, 1],
+            &[CONFIRM, 0, 0, 0, 0, 0, 0, 0, 0, 7],
             &[ADD, 0, 0, 0, 0, 0, 0, 0, 4, 0, b'h', b' '],
         ] {
             assert!(

@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use tokio::sync::Notify;
+
 use crate::node::replica::Outlook;
 
 /// The shortest time without service that counts as an outage, however fast elections are.
@@ -16,6 +18,8 @@ pub(crate) struct Availability {
     has_leader: AtomicBool,
     leads: AtomicBool,
     is_out_of_service: AtomicBool,
+    is_cut_off: AtomicBool,
+    on_cut_off: Notify,
     election_ms: AtomicU64,
     leaderless_ms: AtomicU64,
 }
@@ -33,6 +37,27 @@ impl Availability {
             .store(outlook.leaderless_ms.unwrap_or(0), Relaxed);
         self.leads.store(outlook.leads, Relaxed);
         self.election_ms.store(outlook.election_ms, Relaxed);
+        self.set_cut_off(outlook.is_cut_off);
+    }
+
+    pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
+        if self.is_cut_off.load(Relaxed) != is_cut_off {
+            self.is_cut_off.store(is_cut_off, Relaxed);
+            self.on_cut_off.notify_waiters();
+        }
+    }
+
+    /// Whether the node has had no leader for longer than an election, so that another node may serve better.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(Relaxed)
+    }
+
+    /// Completes when [`Availability::is_cut_off`] is no longer `known`.
+    pub(crate) async fn cut_off_changed(&self, known: bool) {
+        let changed = self.on_cut_off.notified();
+        if self.is_cut_off() == known {
+            changed.await;
+        }
     }
 
     /// Whether the node was removed, has diverged or is not a member yet. No election changes that.
@@ -85,6 +110,7 @@ mod tests {
             rejects_all,
             leaderless_ms,
             has_given_up: false,
+            is_cut_off: false,
             leads: false,
             election_ms: 2500,
         });

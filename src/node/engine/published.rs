@@ -12,8 +12,8 @@ use super::availability::Availability;
 use super::users::AppliedUsers;
 use crate::base::lock;
 use crate::kv::{
-    CacheCounts, DataVersion, DatabaseSize, ExecutionBudget, FeatureLevel, RedeliveryCounts, ScriptCounts,
-    Shard, Store,
+    CacheCounts, DataVersion, DatabaseSize, ExecutionBudget, FeatureLevel, RecordedKeys, RedeliveryCounts,
+    ScriptCounts, Shard, Store,
 };
 use crate::node::api::{Presence, Protection, Resources};
 use crate::node::cluster::{protection, wall_clock_error_ms};
@@ -27,7 +27,7 @@ pub(crate) struct Published {
     databases: AtomicU16,
     stream_node_entries: AtomicU8,
     shard: AtomicU64,
-    delivers_at_least_once: AtomicBool,
+    recorded_keys: Mutex<RecordedKeys>,
     orders_pipelines: AtomicBool,
     clock_error_ms: AtomicI64,
     execution_budget: Mutex<Option<ExecutionBudget>>,
@@ -70,9 +70,9 @@ impl Published {
         Some(self.stream_node_entries.load(Relaxed)).filter(|count| *count > 0)
     }
 
-    /// Whether `delivery` is known to be `at-least-once`. It may have changed since.
-    pub(crate) fn delivers_at_least_once(&self) -> bool {
-        self.delivers_at_least_once.load(Relaxed)
+    /// The keys that `delivery` covers. They may have changed since.
+    pub(crate) fn recorded_keys(&self) -> RecordedKeys {
+        lock(&self.recorded_keys).clone()
     }
 
     /// The slots of the applied state, or the configured ones until it has any. `None` if the cluster is not a shard.
@@ -128,8 +128,7 @@ impl Published {
     pub(crate) fn update_settings(&self, store: &Store) {
         self.level.store(store.level().0, Relaxed);
         self.databases.store(store.databases(), Relaxed);
-        self.delivers_at_least_once
-            .store(store.delivers_at_least_once(), Relaxed);
+        *lock(&self.recorded_keys) = store.recorded_keys();
         self.stream_node_entries
             .store(store.stream_node_entries(), Relaxed);
     }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use super::pops::LinkedPops;
 use crate::base::gaps::{Bucket, Gaps};
 use crate::base::limits::{JOURNAL_MAX_BYTES, RECORD_MAX_BYTES};
 use crate::base::lock;
@@ -43,6 +44,7 @@ struct Records {
     gaps: Gaps<u64>,
     /// The same for each open link, by token and serial. Other clients in its bucket cannot raise it.
     followed: BTreeMap<(u128, u64), u64>,
+    pops: LinkedPops,
 }
 
 /// What the journal knows about a client's unanswered requests.
@@ -58,6 +60,7 @@ pub(crate) struct Recovered {
 pub(in crate::node) struct Recording {
     token: u128,
     request: NotedRequest,
+    time_ms: u64,
     /// What its reads have taken.
     pub(in crate::node) work: usize,
 }
@@ -75,6 +78,16 @@ impl Journal {
             replies: own.map(|(key, (_, reply))| (key.1, reply.clone())).collect(),
             is_complete: records.gaps.end(bucket(token)) <= floor,
         }
+    }
+
+    /// The numbers and the receipts of a client's recorded pops. Some may be settled.
+    pub(crate) fn pops_of(&self, token: u128) -> Vec<(u64, u64)> {
+        lock(&self.records).pops.of(token)
+    }
+
+    /// The receipts that are due by `due_ms`, and that the leader must renew for their links.
+    pub(in crate::node) fn renew_pops(&self, store: &Store, due_ms: u64) -> Vec<u64> {
+        lock(&self.records).pops.renew(store, due_ms)
     }
 
     /// The highest floor that is known to be valid for the same requests.
@@ -108,7 +121,8 @@ impl Journal {
     }
 
     pub(in crate::node) fn bytes(&self) -> usize {
-        lock(&self.records).bytes
+        let records = lock(&self.records);
+        records.bytes + records.pops.bytes()
     }
 
     pub(in crate::node) fn limit_memory(&self, bytes: usize) {
@@ -135,7 +149,10 @@ impl Journal {
             lock(&self.records).on_gap(index, None);
             return None;
         };
-        lock(&self.records).free((token, 0)..(token, request.acknowledged));
+        let mut records = lock(&self.records);
+        records.free((token, 0)..(token, request.acknowledged));
+        records.pops.prune_if_grown(store);
+        drop(records);
         let later =
             (!reads.is_empty() && store.has_overdue(time_ms)).then(|| Box::new(store.at_time(time_ms)));
         let (store, mut work) = (later.as_deref().unwrap_or(store), 0);
@@ -147,7 +164,12 @@ impl Journal {
             work += (budget.work_done() as usize).max(reply.as_ref().map_or(0, Bytes::len));
             lock(&self.records).insert((token, number), index, reply);
         }
-        Some(Box::new(Recording { token, request, work }))
+        Some(Box::new(Recording {
+            token,
+            request,
+            time_ms,
+            work,
+        }))
     }
 
     /// Call it after each entry, once the broker has its messages.
@@ -156,8 +178,12 @@ impl Journal {
         if let Some((recording, reply)) = noted
             && (!recording.request.is_wait || has_element(reply))
         {
-            let (key, reply) = ((recording.token, recording.request.number), encoded(reply));
-            lock(&self.records).insert(key, index, reply);
+            let (key, bytes) = ((recording.token, recording.request.number), encoded(reply));
+            let mut records = lock(&self.records);
+            records.insert(key, index, bytes);
+            if let Some(receipt) = reply.receipt() {
+                records.pops.add(key, receipt, recording.time_ms);
+            }
         }
         self.applied.store(index, Ordering::Release);
     }

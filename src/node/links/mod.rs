@@ -4,6 +4,7 @@
 //! never forwarded. So once a link has closed, the log up to its present end has every entry that the link will cause.
 
 mod journal;
+mod pops;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};

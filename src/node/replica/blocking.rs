@@ -14,7 +14,7 @@ impl<C> Replica<C> {
         self.blocked.key_counts()
     }
 
-    /// Whether the applied state records a pop on `redeliver-keys`, or an offer to a waiter. For tests only.
+    /// Whether the applied state records a pop, or an offer to a waiter. For tests only.
     pub fn has_unconfirmed_pops(&self) -> bool {
         self.cx.store.next_redelivery().is_some() || self.cx.store.waiters().offers_len() > 0
     }

@@ -6,7 +6,9 @@ use super::Replica;
 use crate::kv::{self, Code, DbIndex, Reply};
 use crate::node::api::{InFlight, Inspection, Outcome, ReadMode, Stage, Task, Tasks};
 use crate::node::cluster::Replication;
-use crate::node::context::{Host, Local, Origin, PeerRequest, is_for_any_member, is_unordered_write};
+use crate::node::context::{
+    Host, Local, Origin, PeerRequest, is_confirmation, is_for_any_member, is_unordered_write,
+};
 use crate::node::diagnostics::Probe;
 use crate::node::links::link_closed;
 use crate::node::membership::deadline_for;
@@ -98,7 +100,8 @@ impl<C> Replica<C> {
             Task::Return(undos) => self.return_pops(undos, local),
             Task::Withdraw(withdrawal) => self.withdraw(withdrawal, local),
             Task::WasAbsent(silence) => self.await_absence(silence, local, true),
-            Task::CountReturns => local.reply(Reply::Integer(self.own_writes.returns.count())),
+            Task::Confirm(confirmation) => self.confirmations.on_own(&mut self.cx, &confirmation, host),
+            Task::CountReturns => local.reply(Reply::Integer(self.count_returns())),
             Task::LogEnd => local.reply(Reply::Integer(self.cx.raft.log().last().index.0.cast_signed())),
             Task::SyncTime => self.submit_to_leader(&PeerRequest::SyncTime, local, host),
             Task::Rescue(request) => local.reply_with(self.rescue(request)),
@@ -151,6 +154,10 @@ impl<C> Replica<C> {
             self.own_writes.returns.push(&mut self.cx, undo);
         }
         local.reply(Reply::Ok);
+    }
+
+    fn count_returns(&mut self) -> i64 {
+        self.own_writes.returns.count() + self.confirmations.count_own(&self.cx.store) as i64
     }
 
     fn read_settings(&mut self, db: DbIndex, mode: ReadMode, local: Local, in_flight: &mut InFlight) {
@@ -280,7 +287,7 @@ impl<C> Replica<C> {
             return self.on_stream_request(call, term, request, host);
         }
         let origin = Origin::Remote(call);
-        if let Some(error) = self.capacity_error() {
+        if let Some(error) = self.capacity_error().filter(|_| !is_confirmation(request)) {
             return origin.reply(error, host);
         }
         if is_for_any_member(request) {
@@ -379,6 +386,10 @@ impl<C> Replica<C> {
                 origin.reply(Reply::Integer(has_gone_on.into()), host);
             }
             PeerRequest::Topics(update) => origin.reply(self.on_topics(update), host),
+            PeerRequest::Confirm(confirmation) => {
+                self.confirmations.on_known(&self.cx, &confirmation);
+                origin.reply(Reply::Ok, host);
+            }
             PeerRequest::Verify => self.verifications.start(&mut self.cx, deadline, origin, host),
             PeerRequest::Spare(id) => origin.reply(self.rebuilds.grant(&mut self.cx, id), host),
             PeerRequest::HashAt(index) => {

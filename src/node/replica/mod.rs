@@ -38,8 +38,8 @@ use crate::base::copies::ByteArena;
 use crate::kv::{Reply, Store, Write};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{
-    Absences, AppliedBy, ClockSync, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages, Priorities,
-    Redelivery, Space, would_advance_time,
+    Absences, AppliedBy, ClockSync, Confirmations, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages,
+    Priorities, Redelivery, Space, would_advance_time,
 };
 use crate::node::context::{Context, Host, Local, Now, Options};
 use crate::node::diagnostics::Diagnostics;
@@ -114,6 +114,7 @@ pub struct Replica<C> {
     clocks: ClockSync,
     expiry: Expiry,
     redelivery: Redelivery,
+    confirmations: Confirmations,
     failovers: FailoverAnnouncer,
     topics: topics::TopicSharing,
     compaction: Compaction,
@@ -178,6 +179,7 @@ impl<C> Replica<C> {
             clocks: ClockSync::new(now),
             expiry: Expiry::default(),
             redelivery: Redelivery::default(),
+            confirmations: Confirmations::default(),
             failovers: FailoverAnnouncer::default(),
             topics: topics::TopicSharing::default(),
             compaction: Compaction::new(&cx),
@@ -260,6 +262,9 @@ impl<C> Replica<C> {
         self.watch_absence(host);
         self.end_stale_listeners();
         self.run_timers(host);
+        self.confirmations.review(&mut self.cx, host);
+        self.confirmations
+            .before_flush(self.scripts.open_log(&mut self.cx));
         self.flush_ready(host)
     }
 
@@ -348,6 +353,7 @@ impl<C> Replica<C> {
             self.registrar.deadline(),
             self.expiry.deadline(&self.cx),
             self.redelivery.deadline(&self.cx),
+            self.confirmations.log_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }

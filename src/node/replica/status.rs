@@ -22,6 +22,8 @@ pub(in crate::node) struct Outlook {
     pub(in crate::node) rejects_all: bool,
     /// `None` while a leader is known.
     pub(in crate::node) leaderless_ms: Option<u64>,
+    /// Whether it has had none for longer than an election.
+    pub(in crate::node) is_cut_off: bool,
     /// Whether it has stopped waiting for one: see [`Service`].
     pub(in crate::node) has_given_up: bool,
     pub(in crate::node) leads: bool,
@@ -35,19 +37,25 @@ impl<C> Replica<C> {
         Outlook {
             rejects_all: unavailable(&self.cx, self.is_diverged()).is_some(),
             leaderless_ms: raft.leader().is_none().then_some(leaderless_ms),
+            is_cut_off: self.is_cut_off(),
             has_given_up: self.cx.service != Service::Normal,
             leads: raft.is_leader(),
             election_ms: self.cx.election_ms(),
         }
     }
 
-    /// Call it in each iteration, before timers run. Stepping down is too early for giving up: it also follows a pause
-    /// of all nodes, and the clients would find no other leader yet.
+    /// Stepping down is too early for that: it also follows a pause of all nodes, and the clients would find no other
+    /// leader yet.
+    #[inline]
+    fn is_cut_off(&self) -> bool {
+        self.cx.raft.leader().is_none()
+            && self.roster.leaderless_ms(self.cx.without_gaps()) >= self.cx.give_up_ms()
+    }
+
+    /// Call it in each iteration, before timers run.
     #[inline]
     pub(super) fn watch_service(&mut self) {
-        let is_out = self.cx.raft.leader().is_none()
-            && (self.cx.options.pins_writes() || self.cx.store.delivers_at_least_once())
-            && self.roster.leaderless_ms(self.cx.without_gaps()) >= self.cx.give_up_ms();
+        let is_out = self.is_cut_off() && self.cx.options.pins_writes();
         self.cx.service = match (is_out, self.cx.service) {
             (false, _) => Service::Normal,
             (true, Service::Normal) => Service::Ending,

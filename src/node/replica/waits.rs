@@ -15,6 +15,7 @@ impl<C> Replica<C> {
         let Replica {
             cx, router, own_writes, sequencer, scripts, unlogged, local_scripts, slow_entry, reply_pace, reads, blocked,
             transfers, changes, joining, verifications, health, space, compaction, absences, resends, failovers,
+            confirmations,
             // In `own_entries_deadline`.
             registrar: _, expiry: _, redelivery: _,
             // These follow the deadline of another part.
@@ -29,6 +30,7 @@ impl<C> Replica<C> {
             router.deadline(cx),
             own_writes.deadline(cx),
             absences.deadline(cx),
+            confirmations.deadline(),
             resends.first_deadline().map(|at| cx.postponed(at)),
             sequencer.deadline(cx),
             reads.feeds().recency().deadline(),
@@ -69,7 +71,7 @@ impl<C> Replica<C> {
             roster: _, leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _,
             applied_by: _, outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _,
             deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _, closed: _,
-            carried_work: _, topics: _,
+            carried_work: _, topics: _, confirmations: _,
         } = self;
         let requests = transfers.len() + changes.len() + verifications.len() + compaction.waiting();
         let writes =
@@ -103,7 +105,7 @@ impl<C> Replica<C> {
             leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _, applied_by: _,
             outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _, deletions: _,
             stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _,
-            carried_work: _, topics: _,
+            carried_work: _, topics: _, confirmations: _,
         } = self;
         reads.stop();
         local_scripts.stop(&read_stopped());

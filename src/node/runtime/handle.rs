@@ -197,11 +197,6 @@ impl Node {
         &self.shared.ledger
     }
 
-    /// Whether `delivery` is `at-least-once` in the applied state.
-    pub(crate) fn delivers_at_least_once(&self) -> bool {
-        self.published().delivers_at_least_once()
-    }
-
     /// What this node's memory allows a transaction now; `None` if only the fixed limits apply.
     pub(crate) fn execution_budget(&self) -> Option<ExecutionBudget> {
         self.published().execution_budget()

@@ -25,7 +25,7 @@ fn status_shows_the_delivery_and_what_can_be_evicted() {
     for (settings, text, metric) in [
         (
             "timeout 0",
-            "at-most-once; evicts nothing",
+            "at-least-once; evicts nothing",
             r#"evicting{database="none"} 1"#,
         ),
         (
@@ -34,8 +34,8 @@ fn status_shows_the_delivery_and_what_can_be_evicted() {
             r#"evicting{database="all"} 1"#,
         ),
         (
-            "cache-databases \"1 2\" delivery at-least-once",
-            "at-least-once; evicts from databases 1, 2 (allkeys-lru); quorum reads",
+            "cache-databases \"1 2\" delivery at-most-once",
+            "at-most-once; evicts from databases 1, 2 (allkeys-lru); quorum reads",
             r#"evicting{database="2"} 1"#,
         ),
     ] {
@@ -45,13 +45,13 @@ fn status_shows_the_delivery_and_what_can_be_evicted() {
         wait_for_metrics(&cluster, 1, &[metric]);
     }
     let modes = [
-        r#"delivery{mode="at-least-once"} 1"#,
+        r#"delivery{mode="at-most-once"} 1"#,
         r#"read_mode{mode="quorum"} 1"#,
     ];
     wait_for_metrics(&cluster, 1, &modes);
     let report: Value = serde_json::from_str(&run(&cluster, 1, "raftline status --json").1).unwrap();
     let expected = json!({
-        "failures_tolerated": 0, "delivery": "at-least-once", "eviction_policy": "allkeys-lru",
+        "failures_tolerated": 0, "delivery": "at-most-once", "eviction_policy": "allkeys-lru",
         "cache_databases": [1, 2], "read_mode": "quorum",
     });
     assert_eq!(report["protection"], expected);

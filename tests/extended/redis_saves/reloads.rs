@@ -34,7 +34,7 @@ fn a_restore_keeps_the_users_and_the_settings_that_have_no_directive() {
         "databases 32",
         "cache-databases 20",
         "redeliver-keys jobs:*",
-        "delivery at-least-once",
+        "delivery at-most-once",
         "notify-keyspace-events Ex",
         "stream-node-max-entries 7",
     ] {

@@ -17,8 +17,8 @@ const NAMES: [&str; 6] = [
     "delivery-except",
     "redeliver-keys",
 ];
-const SAVED: &str = "32,0 1,volatile-ttl,at-least-once,sem:*,jobs";
-const DEFAULTS: &str = "16,,noeviction,at-most-once,,";
+const SAVED: &str = "32,0 1,volatile-ttl,at-most-once,sem:*,jobs";
+const DEFAULTS: &str = "16,,noeviction,at-least-once,,";
 
 fn flags(line: &'static str) -> &'static [&'static str] {
     Vec::from_iter(line.split_whitespace().map(|flag| flag.trim_matches('\''))).leak()
@@ -48,25 +48,25 @@ fn a_new_volume_takes_the_settings_of_a_save_unless_a_directive_gives_them() {
     for (line, expected) in [
         ("", SAVED),
         ("--appendonly yes --maxmemory 8mb", SAVED),
-        ("--delivery at-least-once", SAVED),
+        ("--delivery at-most-once", SAVED),
         // This directive has no effect without --maxmemory.
         ("--maxmemory-policy allkeys-lru", SAVED),
         (
             "--databases 16 --maxmemory-policy noeviction",
-            "16,0 1,noeviction,at-least-once,sem:*,jobs",
+            "16,0 1,noeviction,at-most-once,sem:*,jobs",
         ),
         (
-            "--delivery at-most-once --delivery-except ''",
-            "32,0 1,volatile-ttl,at-most-once,,jobs",
+            "--delivery at-least-once --delivery-except ''",
+            "32,0 1,volatile-ttl,at-least-once,,jobs",
         ),
-        ("--cache-databases ''", "32,,noeviction,at-least-once,sem:*,jobs"),
+        ("--cache-databases ''", "32,,noeviction,at-most-once,sem:*,jobs"),
         (
             "--cache-databases 1 2",
-            "32,1 2,volatile-ttl,at-least-once,sem:*,jobs",
+            "32,1 2,volatile-ttl,at-most-once,sem:*,jobs",
         ),
         (
             "--maxmemory 8mb --maxmemory-policy allkeys-lru",
-            "32,0 1,allkeys-lru,at-least-once,sem:*,jobs",
+            "32,0 1,allkeys-lru,at-most-once,sem:*,jobs",
         ),
     ] {
         let volume = Volume::new(flags(line));

@@ -2,7 +2,7 @@
 //!
 //! A request whose connection ends gets an error that says what its client may assume. By default, a node closes a
 //! connection only if no write without a reply was executed, so that is [`CLOSED`] with the code `CLUSTERDOWN`. After
-//! a crash, for a blocking command, and with `delivery at-least-once`, the code is `UNKNOWNRESULT`.
+//! a crash, for a blocking command, and for a recorded pop, the code is `UNKNOWNRESULT`.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -45,8 +45,8 @@ pub struct Terms {
     pub db: u16,
     /// Whether it closes the connection as soon as all its requests have their replies.
     pub is_brief: bool,
-    /// Whether the cluster may have `delivery at-least-once`.
-    pub may_repeat: bool,
+    /// Whether the cluster has `delivery at-least-once`.
+    pub records_pops: bool,
     pub style: Style,
 }
 
@@ -57,7 +57,8 @@ enum Expected {
     /// That of a command that prepares a request.
     Status,
     Reply {
-        may_block: bool,
+        /// Whether the node may close the connection although the request has run.
+        may_have_run: bool,
     },
 }
 
@@ -130,6 +131,11 @@ impl Connection {
         wire.unacknowledged().windows(text.len()).any(|part| part == text)
     }
 
+    /// Whether the output that has not arrived has left the node's host.
+    pub fn has_sent_all(&self) -> bool {
+        !self.wire.lock().style.loses_output
+    }
+
     pub fn is_open(&self) -> bool {
         !self.wire.lock().program.is_ended
     }
@@ -149,9 +155,10 @@ impl Connection {
         wire.style.is_slow &= stays_slow;
     }
 
-    /// Holds the node's further output until [`Connection::transmit`].
-    pub fn slow_down(&self) {
-        self.wire.lock().style.is_slow = true;
+    /// Holds the node's further output until [`Connection::transmit`], in its host or else in the network.
+    pub fn slow_down(&self, is_in_host: bool) {
+        let style = &mut self.wire.lock().style;
+        (style.is_slow, style.loses_output) = (true, is_in_host);
     }
 }
 
@@ -203,8 +210,8 @@ impl Session {
         }
         encode(&request.command, out);
         self.recorder.on_send(request, self.terms.style.is_slow);
-        let may_block = request.may_block();
-        self.expected.push_back(Expected::Reply { may_block });
+        let may_have_run = request.may_block() || self.terms.records_pops && request.is_pop();
+        self.expected.push_back(Expected::Reply { may_have_run });
         self.sent - 1
     }
 
@@ -216,8 +223,8 @@ impl Session {
     fn fail_all(&mut self, error: impl Fn(bool) -> Reply) {
         self.is_ended = true;
         for expected in std::mem::take(&mut self.expected) {
-            if let Expected::Reply { may_block } = expected {
-                self.finish(error(may_block));
+            if let Expected::Reply { may_have_run } = expected {
+                self.finish(error(may_have_run));
             }
         }
     }
@@ -260,9 +267,8 @@ impl Program for Session {
                 .on_idle_close(&Reply::error(Code::ClusterDown, CLOSED));
         }
         let is_unsent = matches!(self.expected.front(), Some(Expected::Selection));
-        let may_repeat = self.terms.may_repeat;
-        self.fail_all(|may_block| {
-            let is_known = is_unsent || end == End::Orderly && !may_block && !may_repeat;
+        self.fail_all(|may_have_run| {
+            let is_known = is_unsent || end == End::Orderly && !may_have_run;
             let code = if is_known {
                 Code::ClusterDown
             } else {

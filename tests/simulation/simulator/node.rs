@@ -69,8 +69,10 @@ pub struct Setup {
     pub leases: Leases,
     /// The mode of a connection that has sent no `READ`. Only scenarios change it.
     pub read_mode: ReadMode,
-    /// Whether the operator sets `delivery at-least-once`.
+    /// Whether `delivery at-least-once` is in force.
     pub is_at_least_once: bool,
+    /// Whether the nodes have `cluster.delivery`, which applies before any request.
+    pub configures_delivery: bool,
     /// `redis.mode = "sentinel"`. Only scenarios set it, because the workloads write to any node.
     pub is_sentinel: bool,
 }
@@ -84,6 +86,9 @@ pub enum Version {
     Pinned,
     Current,
 }
+
+/// `delivery-except`. The models of these keys have no repeated elements.
+pub const UNRECORDED_KEYS: &str = "h/* own/*";
 
 pub const MIN_FREE_BYTES: u64 = 16 << 10;
 
@@ -120,7 +125,8 @@ impl Setup {
             max_feature_level: None,
             leases: Leases::Nobody,
             read_mode: ReadMode::Quorum,
-            is_at_least_once: false,
+            is_at_least_once: true,
+            configures_delivery: false,
             is_sentinel: false,
         }
     }
@@ -457,6 +463,14 @@ impl Node {
         options.priority = self.priority;
         if setup.is_sentinel {
             unstable::use_sentinel_mode(&mut options, &frontend.service);
+        }
+        if setup.configures_delivery {
+            let mode = if setup.is_at_least_once {
+                "at-least-once"
+            } else {
+                "at-most-once"
+            };
+            unstable::configure_delivery(&mut options, mode, UNRECORDED_KEYS);
         }
         options
     }

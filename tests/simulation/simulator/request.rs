@@ -101,6 +101,10 @@ impl Request {
         self
     }
 
+    pub fn is_pop(&self) -> bool {
+        self.command[0].contains("POP")
+    }
+
     pub fn may_block(&self) -> bool {
         self.blocking_timeout_ms().is_some()
     }

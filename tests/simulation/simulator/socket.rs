@@ -33,7 +33,7 @@ pub enum End {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Style {
     pub is_slow: bool,
-    /// Whether an abrupt end loses the unacknowledged bytes, as a power failure does.
+    /// Whether the unacknowledged bytes have yet to leave the node's host, so that an abrupt end loses them.
     pub loses_output: bool,
     /// Whether it splits requests and replies, and makes the node wait between two writes.
     pub is_narrow: bool,
@@ -157,6 +157,11 @@ impl<P: Program> Socket<P> {
         let wire = self.0.lock();
         SendQueue {
             unacknowledged_bytes: wire.unacknowledged.len() as u64,
+            unsent_bytes: if wire.style.loses_output {
+                wire.unacknowledged.len() as u64
+            } else {
+                0
+            },
             is_closed: wire.is_reset,
             is_paused: false,
         }

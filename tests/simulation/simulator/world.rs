@@ -407,6 +407,7 @@ impl World {
                 .unwrap_or(twists.apply_written_bytes()),
             max_feature_level: versions.pinned_level(),
             is_at_least_once: versions == Versions::Latest && rng.below(8) < 5,
+            configures_delivery: true,
             disk_wait_ms: disk_pause::any_wait_ms(&mut rng),
             ..Setup::any(theme, &mut rng)
         };

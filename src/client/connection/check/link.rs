@@ -1,11 +1,16 @@
 //! Holds back the writes of a proxy's client until every earlier reply would survive the loss of the link.
 
 use crate::base::limits::LARGE_BYTES;
+use crate::client::commands::Action;
 use crate::client::connection::state::link::Class;
 use crate::client::connection::state::{Context, Request};
 
 #[inline(never)]
 pub(super) fn holds_back(cx: &mut Context<'_>, request: &Request) -> bool {
+    let may_pop = |action: &Action| action.returns_values() || matches!(action, Action::Block(_));
+    if cx.deliveries.is_full() && request.action.as_ref().is_ok_and(may_pop) {
+        return true;
+    }
     let Some(link) = cx.link.as_deref_mut() else {
         return false;
     };

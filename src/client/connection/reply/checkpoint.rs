@@ -128,6 +128,7 @@ fn checkpoint(cx: &mut Context<'_>, link: &Link, point: Point, is_periodic: bool
             floor
         },
         is_listening: cx.subscriber.is_some() || cx.tracking.is_some(),
+        has_pops: cx.deliveries.awaits_receipts(),
         cannot_resume: point.cannot_resume || position.is_none(),
         position: position.unwrap_or_default(),
     }

@@ -1,6 +1,7 @@
 //! Ends a connection, and finds out before that which replies to pops have arrived.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -12,6 +13,7 @@ use crate::client::commands::err;
 use crate::client::connection::state::unsent_pops::give_back;
 use crate::client::connection::state::{ABANDONED, Context, Phase};
 use crate::kv::{Code, Reply};
+use crate::net::SendQueue;
 use crate::node::Task;
 
 /// How long a connection that has failed, or whose node is stopping, waits for its last acknowledgements.
@@ -64,11 +66,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         }
     }
 
-    /// Returns whether the connection was reset.
-    fn poll_deliveries(&self, cx: &mut Context<'_>) -> bool {
+    fn poll_deliveries(&self, cx: &mut Context<'_>) -> SendQueue {
         let queue = self.socket.send_queue();
-        cx.deliveries.poll(queue, cx.service, Instant::now());
-        queue.is_closed
+        cx.deliveries.poll(queue, Instant::now());
+        queue
     }
 
     /// Settles all receipts, and keeps only those other pops whose replies are lost. Call it before the stream is shut
@@ -84,12 +85,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         let is_patient = is_orderly && cx.input.phase() != Phase::Draining;
         let end = Instant::now() + CLOSING_MAX;
         loop {
-            let (is_reset, has_time) = (self.poll_deliveries(cx), Instant::now() < end);
+            let (queue, has_time) = (self.poll_deliveries(cx), Instant::now() < end);
             let waits = cx.deliveries.awaits_receipts() && (has_time || is_patient)
-                || cx.deliveries.awaits_reset() && has_time && !is_reset;
-            match cx.deliveries.poll_at().filter(|_| waits) {
+                || cx.deliveries.awaits_reset() && has_time;
+            match cx.deliveries.poll_at().filter(|_| waits && !queue.is_closed) {
                 Some(at) => sleep_until(if has_time { at.min(end) } else { at }).await,
-                None => return cx.deliveries.give_up(is_reset),
+                None => return cx.deliveries.give_up(queue),
             }
         }
     }
@@ -100,17 +101,19 @@ pub(crate) fn return_pops(cx: &mut Context<'_>) {
     return_pops_from(cx, 0);
 }
 
-fn return_pops_from(cx: &mut Context<'_>, ticket: u64) {
+pub(super) fn return_pops_from(cx: &mut Context<'_>, ticket: u64) {
     let mut pops = cx.deliveries.take_pops();
     pops.retain(|pop| pop.ticket >= ticket);
     if pops.is_empty() {
         return;
     }
-    let (node, mut inbox) = (cx.service.node.clone(), cx.pipeline.take_inbox());
+    let (node, mut inbox) = (&cx.service.node, cx.pipeline.take_inbox());
     let (client, error) = (cx.session.client().id, Some(err(ABANDONED)));
     if cx.blocked.is_some() && !node.tell(Task::Unblock { client, error }) {
         // This cancels the wait too.
         inbox.close();
     }
-    cx.service.unsent_pops.spawn(give_back(pops, inbox, node));
+    cx.service
+        .unsent_pops
+        .spawn(give_back(pops, inbox, Arc::clone(cx.service)));
 }

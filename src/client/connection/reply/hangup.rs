@@ -5,14 +5,16 @@
 //! cannot serve, closes a RESP connection where it would explain that in the line protocol. Because the library
 //! resends, that is safe only if no write without a reply may have been executed.
 //!
-//! With `delivery at-least-once`, the operator has chosen the repeat. A node that is out of service or stopping then
-//! closes whatever its writes have done, because job libraries take `UNKNOWNRESULT` for a bug and end their workers.
+//! A recorded pop does not count as such a write, because its elements return. Job libraries take `UNKNOWNRESULT` for a
+//! bug and end their workers. So a node that is cut off closes a connection whose only pending writes are recorded
+//! pops, without waiting for their timeout.
 //!
 //! In Sentinel mode, a node that does not lead closes at the first write that it has not appended. `READONLY` would
 //! reach the application, and holding the write would stall a library that never asks the sentinels again.
 
 use std::time::Duration;
 
+use super::closing::return_pops_from;
 use crate::base::words::nonzero;
 use crate::client::commands::flag;
 use crate::client::connection::state::{ABANDONED, Context, Phase, Slot, State, Trace, slots};
@@ -49,7 +51,7 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
         return false;
     }
     if is_not_master(error) || error.code == Code::Loading && is_for_sentinel(cx, trace) {
-        return !cx.pipeline.may_have_written();
+        return !cx.may_have_written();
     }
     // Redis accepts these in every state, so libraries expect no error. redis-rs ignores it, and waits forever.
     let subscribes = matches!(
@@ -59,14 +61,14 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
     let availability = cx.service.node.availability();
     let is_ending = is_stopping(error) || cx.input.phase() == Phase::Draining;
     let is_out = || availability.is_outage(cx.service.pauses.elapsed(trace.start()));
-    let may_repeat = cx.service.node.delivers_at_least_once() && (is_ending || is_out());
+    let is_recorded = cx.deliveries.is_recorded(cx.pipeline.first_ticket() - 1);
     let may_resend = match error.code {
         // A node that is cut off cannot tell which shards are down.
         Code::ClusterDown if slots::blames_other_shard(error) => availability.is_out_of_service(),
         Code::ClusterDown | Code::TryAgain => true,
         Code::Loading => subscribes,
         // Any other write that may have committed would be executed twice.
-        Code::UnknownResult => may_repeat || cx.wait_end == cx.pipeline.first_ticket(),
+        Code::UnknownResult => is_recorded || cx.wait_end == cx.pipeline.first_ticket(),
         // The user of a blocked client was deleted.
         Code::NoAuth => cx.wait_end == cx.pipeline.first_ticket(),
         _ => is_stopping(error) || error.text == ABANDONED,
@@ -74,9 +76,32 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
     let may_block = trace.command().is_some_and(|spec| spec.has(flag::BLOCKING));
     let is_outage =
         error.code == Code::ClusterDown && is_out() && (cx.follows_sentinels() || !may_be_a_person(cx));
+    let is_better = may_block || subscribes || is_ending || is_outage || is_recorded && is_out();
     // The client would resend a later write, or lose the element that it popped.
-    let is_safe = || (may_block || subscribes || is_ending || is_outage) && !cx.pipeline.may_have_written();
-    may_resend && (may_repeat || is_safe())
+    may_resend && is_better && !cx.may_have_written()
+}
+
+/// Closes the connection of a worker that another node may serve. Call it while this node is cut off.
+#[cold]
+pub(crate) fn release_worker(cx: &mut Context<'_>) {
+    let is_library = cx
+        .pipeline
+        .next_encoding()
+        .is_some_and(|encoding| !gets_reasons(cx, encoding));
+    if is_library
+        && cx.link.is_none()
+        && !cx.push.is_active()
+        && cx.pipeline.has_pending_write()
+        && cx
+            .pipeline
+            .pending_writes()
+            .all(|ticket| cx.deliveries.is_recorded(ticket))
+        && !cx.may_have_written()
+    {
+        tracing::debug!(client = %cx.session.client().address, "disconnecting a worker: this node has no leader");
+        return_pops_from(cx, cx.pipeline.first_ticket());
+        hang_up(cx);
+    }
 }
 
 /// A sentinel has no data to load, so libraries do not ask the next one after `LOADING`. The other modes
@@ -119,13 +144,17 @@ pub(super) fn try_hang_up(cx: &mut Context<'_>, slot: Slot) -> bool {
     {
         log_withheld(cx, error);
     }
+    hang_up(cx);
+    true
+}
+
+fn hang_up(cx: &mut Context<'_>) {
     cx.pipeline.abort();
     cx.input.discard();
     if let Some(tracking) = &cx.tracking {
         // A client that redirects invalidations may not watch this connection.
         tracking.registration.queue().push(Invalidation::All);
     }
-    true
 }
 
 /// Logs a reason that the client does not get. Those that concern the whole node are logged elsewhere.

@@ -30,6 +30,7 @@ mod writer;
 pub(super) use checkpoint::put_checkpoint;
 pub(super) use closing::return_pops;
 pub(super) use events::put_monitored;
+pub(super) use hangup::release_worker;
 pub(super) use invalidations::{put_invalidations, signalled};
 pub(super) use local::StoppedNode;
 pub(super) use messages::{change_topics_quietly, discard_messages};

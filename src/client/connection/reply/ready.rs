@@ -9,14 +9,17 @@ use super::invalidations::put_invalidations;
 use super::writer::Writer;
 use crate::client::acl::auth::Access;
 use crate::client::commands::err;
-use crate::client::connection::state::{Context, Slice, State};
+use crate::client::connection::state::{Context, Slice, Slot, State, timed_out};
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
 use crate::client::service::sharing;
-use crate::kv::Reply;
-use crate::node::Feed;
+use crate::kv::{Code, Reply};
+use crate::node::{Feed, Stamp};
 
 const SECOND_FEED: &str =
     "a change feed is active; nothing was done: send UNFEED first, or use another connection";
+
+const RETURNED: &str =
+    "the reply was delayed for so long that its elements return; nothing was popped, try again";
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     /// Writes the replies at the front of the pipeline, and returns their number.
@@ -28,9 +31,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             self.flush(cx).await?;
         }
         let mut count = 0;
-        while let Some(slot) = cx.pipeline.pop_ready() {
+        while let Some(mut slot) = cx.pipeline.pop_ready() {
             let (encoding, ticket) = (slot.encoding, cx.pipeline.first_ticket() - 1);
             count += 1;
+            if cx.deliveries.has_unsent() {
+                if let Some(receipt) = cx.deliveries.doubtful_receipt(ticket) {
+                    Box::pin(self.reclaim(cx, &mut slot, receipt)).await?;
+                }
+                self.splits_write |= cx.deliveries.wants_acknowledgement(ticket);
+            }
             if slot.ends_feed {
                 cx.push.stop();
             }
@@ -79,6 +88,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             }
         }
         self.flush(cx).await.map(|()| count)
+    }
+
+    /// Replaces the reply to a pop with an error, unless the log shows that its elements have not returned.
+    async fn reclaim(&mut self, cx: &mut Context<'_>, slot: &mut Slot, receipt: u64) -> io::Result<()> {
+        let is_held = cx.service.receipts.reclaim(receipt).await;
+        if let (None, Some(link)) = (is_held, &cx.link) {
+            // The next link asks again.
+            link.pipe.lock().is_lost = true;
+            return Err(timed_out("the cluster has not renewed a pop"));
+        }
+        if is_held != Some(true) {
+            cx.deliveries.withhold(cx.pipeline.first_ticket() - 1);
+            (slot.state, slot.done_at) = (
+                State::Ready(Reply::error(Code::TryAgain, RETURNED).into()),
+                Stamp::default(),
+            );
+        }
+        Ok(())
     }
 
     async fn start_feed(

@@ -33,6 +33,9 @@ pub(crate) struct Writer<'a, S> {
     pub(super) pinning: Pinning<'a>,
     /// Whether it holds a part of the memory for large replies.
     pub(super) sends_large_read: bool,
+    /// Whether the next output starts with a segment of its own. Linux acknowledges two small segments when the client
+    /// reads them, and so before any reset. It delays the acknowledgement of one.
+    pub(super) splits_write: bool,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Writer<'a, S> {
@@ -41,6 +44,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Writer<'a, S> {
             socket,
             pinning: Pinning::new(&cx.service.pins, Arc::clone(cx.session.client())),
             sends_large_read: false,
+            splits_write: false,
         }
     }
 
@@ -106,7 +110,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Writer<'a, S> {
         cx.update_budget();
         let is_oversized = cx.output.allocated_bytes() > 2 * WRITE_BYTES;
         while !cx.output.unsent().is_empty() {
-            let written = match poll!(pin!(self.socket.stream.write(cx.output.unsent()))) {
+            let unsent = cx.output.unsent();
+            let first = unsent.get(..1).filter(|_| std::mem::take(&mut self.splits_write));
+            let written = match poll!(pin!(self.socket.stream.write(first.unwrap_or(unsent)))) {
                 Poll::Ready(written) => written?,
                 Poll::Pending => match Box::pin(self.write_stalled(cx)).await? {
                     Some(written) => written,

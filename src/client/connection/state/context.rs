@@ -73,7 +73,7 @@ impl<'a> Context<'a> {
             blocked: None,
             wait_end: 0,
             rounds: Rounds::default(),
-            deliveries: Deliveries::new(&service.receipts),
+            deliveries: Deliveries::new(service),
             link: None,
             session,
             database: Database::default(),
@@ -101,6 +101,13 @@ impl<'a> Context<'a> {
                 && self.input.has_deferred()
                 && !self.pipeline.starts_with_error()
         })
+    }
+
+    /// Whether a write without a reply may have been executed. Recorded pops do not count, because they return.
+    pub(crate) fn may_have_written(&self) -> bool {
+        self.pipeline
+            .executed_writes()
+            .any(|ticket| !self.deliveries.is_recorded(ticket))
     }
 
     /// When the connection must run again without any event.

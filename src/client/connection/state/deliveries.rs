@@ -1,15 +1,16 @@
-//! Decides whether the replies to pops have reached the client. The elements of the others are returned.
+//! Follows the pops of one connection from their start, and decides which of their elements must return.
 //!
-//! The evidence is what the client's TCP stack has acknowledged. The kernel does not signal that, so the connection
-//! polls its send queue. The two kinds of pop differ in what a doubt means:
+//! | The reply | With a receipt | Without one |
+//! | --- | --- | --- |
+//! | Is never written | Returns | Returns |
+//! | May have expired before it is written | Is renewed first, or replaced by an error | |
+//! | Is in the socket | See `in_transit` | Counts as delivered, unless its client had given up |
 //!
-//! - **With a receipt,** a repeat is better than a loss. The reply is delivered only once its last byte is
-//!   acknowledged.
-//! - **Without one,** a loss is better. The reply is lost if the connection ends before any of it is written. A client
-//!   that gives up waiting usually closes its socket, however, which looks as if it had closed only its sending half.
-//!   Its host then resets the connection instead of acknowledging the reply. That is no proof, because a reset can
-//!   overtake a delayed acknowledgement, so it counts only for a pop that has kept its client waiting. Any other reply
-//!   that is written counts as delivered.
+//! A client that gives up waiting usually closes its socket, which looks as if it had closed only its sending half. Its
+//! host then resets the connection instead of acknowledging the reply. That is no proof, because a reset can overtake a
+//! delayed acknowledgement. So without a receipt, it counts only for a pop that has kept its client waiting.
+
+mod in_transit;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,80 +19,119 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::unsent_pops::Pop;
-use crate::client::service::{Service, receipts::Receipts};
-use crate::kv::{REDELIVER_AFTER_MS, Reply};
+use crate::client::service::Service;
+use crate::kv::{Confirmation, REDELIVER_AFTER_MS, Reply};
 use crate::net::SendQueue;
 use crate::node::Task;
+use in_transit::{Flushed, InTransit};
 
-/// The bounds of the interval between two polls. It grows while nothing is acknowledged.
-const POLL_MIN: Duration = Duration::from_millis(10);
-const POLL_MAX: Duration = Duration::from_millis(250);
+/// A pause of the process that is shorter cannot have let a record expire.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 
-/// The replies to a client whose host acknowledges nothing for this long count as lost, unless its buffer is full.
-const SILENCE_MAX: Duration = Duration::from_millis(REDELIVER_AFTER_MS);
+/// No record expires this soon after its pop has started.
+const FRESH_MAX: Duration = Duration::from_millis(REDELIVER_AFTER_MS).saturating_sub(PAUSE_MIN);
+
+/// A link starts no pop while this many replies with a receipt are on their way. The proxy's buffers could otherwise
+/// hold more than the cluster records. It exceeds what fits into a socket, so the proxy keeps reading from its client.
+const LINKED_RECEIPTS_MAX: usize = 32 << 10;
 
 /// The capacity that an empty queue keeps.
 const KEPT_CAPACITY: usize = 4;
 
 /// The pops of one connection whose fate is open. Dropping it returns the elements of those with a receipt.
 pub(crate) struct Deliveries<'a> {
-    receipts: &'a Arc<Receipts>,
+    service: &'a Arc<Service>,
     /// Those whose replies have not been flushed, sorted by ticket. Bounded by the pipeline.
     unsent: VecDeque<Claim>,
     /// Bounded by the socket's buffer.
     in_transit: Option<Box<InTransit>>,
     /// The connection's total output.
     written_bytes: u64,
+    is_linked: bool,
 }
 
 /// The means to return a pop's elements.
 enum Claim {
-    Receipt { ticket: u64, receipt: u64 },
+    Receipt(Receipt),
+    /// An earlier link has run the request. The elements return unless this one recovers the reply.
+    Inherited {
+        ticket: u64,
+        receipt: u64,
+    },
     Pop(Pop),
 }
 
-/// The replies that have left the pipeline, and what is known about the client's host.
-struct InTransit {
-    /// Each with the value of `flushed_bytes` after its flush.
-    receipts: VecDeque<(u64, u64)>,
-    pops: Vec<Pop>,
-    /// The connection's total output at its latest complete flush.
-    flushed_bytes: u64,
-    /// How much of that is known to be acknowledged, and when that last grew or the wait for it began.
-    acknowledged: (u64, Instant),
-    /// When the client's receive buffer was last found full.
-    paused_at: Instant,
-    poll_at: Instant,
+struct Receipt {
+    ticket: u64,
+    number: u64,
+    /// See [`Pop::is_late`].
+    is_late: bool,
+    age: Age,
+}
+
+/// Whether a record can have expired before its reply is written.
+#[derive(Clone, Copy)]
+enum Age {
+    /// Only if the process has been paused since then.
+    FreshAt(Instant),
+    Doubtful,
+    /// The reply is written in any case, because its transaction or script has had other effects.
+    Irrelevant,
 }
 
 impl Claim {
     fn ticket(&self) -> u64 {
         match self {
-            Claim::Receipt { ticket, .. } | Claim::Pop(Pop { ticket, .. }) => *ticket,
+            Claim::Receipt(Receipt { ticket, .. })
+            | Claim::Inherited { ticket, .. }
+            | Claim::Pop(Pop { ticket, .. }) => *ticket,
         }
     }
 
     fn receipt(&self) -> Option<u64> {
         match self {
-            Claim::Receipt { receipt, .. } => Some(*receipt),
+            Claim::Receipt(Receipt { number: receipt, .. }) | Claim::Inherited { receipt, .. } => {
+                Some(*receipt)
+            }
             Claim::Pop(_) => None,
         }
     }
 }
 
 impl<'a> Deliveries<'a> {
-    pub(crate) fn new(receipts: &'a Arc<Receipts>) -> Deliveries<'a> {
+    pub(crate) fn new(service: &'a Arc<Service>) -> Deliveries<'a> {
         Deliveries {
-            receipts,
+            service,
             unsent: VecDeque::new(),
             in_transit: None,
             written_bytes: 0,
+            is_linked: false,
         }
+    }
+
+    /// Takes over the numbers and receipts of the earlier links' pops. The proxy has the replies before `answered`.
+    pub(crate) fn on_linked(&mut self, pops: Vec<(u64, u64)>, answered: u64) {
+        self.is_linked = true;
+        let mut confirmation = Confirmation::default();
+        for (ticket, receipt) in pops {
+            self.service.receipts.hold(receipt);
+            match ticket < answered {
+                true => confirmation.delivered.push(receipt),
+                false => self.unsent.push_back(Claim::Inherited { ticket, receipt }),
+            }
+        }
+        self.service.receipts.confirm(confirmation);
     }
 
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.unsent.is_empty() && self.in_transit.is_none()
+    }
+
+    /// Whether some pop has no reply in the socket yet.
+    #[inline]
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
     }
 
     pub(crate) fn has_receipts(&self) -> bool {
@@ -103,6 +143,13 @@ impl<'a> Deliveries<'a> {
         self.in_transit
             .as_ref()
             .is_some_and(|sent| !sent.receipts.is_empty())
+    }
+
+    /// Whether a link must start no further pop.
+    pub(crate) fn is_full(&self) -> bool {
+        self.in_transit
+            .as_ref()
+            .is_some_and(|sent| sent.receipts.len() >= LINKED_RECEIPTS_MAX)
     }
 
     /// Whether a reset would show that a reply without a receipt is lost.
@@ -118,27 +165,110 @@ impl<'a> Deliveries<'a> {
         self.in_transit.as_ref().map(|sent| sent.poll_at)
     }
 
+    fn position(&self, ticket: u64) -> Result<usize, usize> {
+        self.unsent.binary_search_by_key(&ticket, Claim::ticket)
+    }
+
+    fn claim(&self, ticket: u64) -> Option<&Claim> {
+        self.unsent.get(self.position(ticket).ok()?)
+    }
+
+    /// Returns the claim that it replaces.
+    fn put(&mut self, claim: Claim) -> Option<Claim> {
+        match self.position(claim.ticket()) {
+            Ok(at) => Some(std::mem::replace(self.unsent.get_mut(at)?, claim)),
+            Err(at) => {
+                self.unsent.insert(at, claim);
+                None
+            }
+        }
+    }
+
+    /// Whether the request is a pop whose elements return unless its reply is written, whatever happens to this node.
+    pub(crate) fn is_recorded(&self, ticket: u64) -> bool {
+        match self.claim(ticket) {
+            Some(Claim::Pop(pop)) => pop.is_covered_by(&self.service.node.published().recorded_keys()),
+            Some(Claim::Receipt(receipt)) => !matches!(receipt.age, Age::Irrelevant),
+            Some(Claim::Inherited { .. }) | None => false,
+        }
+    }
+
     pub(crate) fn on_task(&mut self, ticket: u64, task: &Task, now: Instant) {
-        if let Some(pop) = Pop::of(ticket, task, now) {
-            self.unsent.push_back(Claim::Pop(pop));
+        if let Some(old) = Pop::of(ticket, task, now).and_then(|pop| self.put(Claim::Pop(pop))) {
+            self.service.receipts.give_back(old.receipt().into_iter());
         }
     }
 
     /// Takes the receipt out of the reply, if it has one.
     pub(crate) fn on_reply(&mut self, ticket: u64, reply: &mut Reply, now: Instant) {
-        let at = self.unsent.partition_point(|claim| claim.ticket() < ticket);
-        let known = self.unsent.get_mut(at).filter(|claim| claim.ticket() == ticket);
-        let Some(receipt) = reply.take_receipt() else {
-            if let Some(Claim::Pop(pop)) = known {
-                pop.on_reply(reply, now, self.written_bytes);
-            }
-            return;
+        let (number, at) = (reply.take_receipt(), self.position(ticket).ok());
+        let pop = match at.and_then(|at| self.unsent.get_mut(at)) {
+            Some(Claim::Pop(pop)) => Some(pop),
+            _ => None,
         };
-        self.receipts.hold(receipt);
-        match known {
-            Some(claim) => *claim = Claim::Receipt { ticket, receipt },
-            None => self.unsent.insert(at, Claim::Receipt { ticket, receipt }),
+        let Some(number) = number else {
+            return pop.map_or((), |pop| pop.on_reply(reply, now, self.written_bytes));
+        };
+        let (is_late, age) = pop.map_or((true, Age::Irrelevant), |pop| {
+            // A wait does not show when it has taken its element.
+            let is_old = now - pop.started >= FRESH_MAX
+                && (!pop.may_block() || self.service.pauses.since(pop.started) >= PAUSE_MIN);
+            (
+                pop.has_waited(now),
+                if is_old { Age::Doubtful } else { Age::FreshAt(now) },
+            )
+        });
+        self.add_receipt(Receipt {
+            ticket,
+            number,
+            is_late,
+            age,
+        });
+    }
+
+    /// The same for a reply from the journal.
+    pub(crate) fn on_recovered(&mut self, ticket: u64, task: &Task, reply: &mut Reply) {
+        if let Some(number) = reply.take_receipt() {
+            let age = Pop::of(ticket, task, Instant::now()).map_or(Age::Irrelevant, |_| Age::Doubtful);
+            self.add_receipt(Receipt {
+                ticket,
+                number,
+                is_late: true,
+                age,
+            });
         }
+    }
+
+    fn add_receipt(&mut self, receipt: Receipt) {
+        self.service.receipts.hold(receipt.number);
+        let inherited = self.put(Claim::Receipt(receipt)).and_then(|old| old.receipt());
+        inherited.inspect(|number| self.service.receipts.release([*number].into_iter()));
+    }
+
+    /// The receipt of a reply that is about to be written, if its record may have expired.
+    pub(crate) fn doubtful_receipt(&self, ticket: u64) -> Option<u64> {
+        let Claim::Receipt(receipt) = self.claim(ticket)? else {
+            return None;
+        };
+        let is_doubtful = match receipt.age {
+            Age::FreshAt(at) => at.elapsed() >= PAUSE_MIN && self.service.pauses.since(at) >= PAUSE_MIN,
+            Age::Doubtful => true,
+            Age::Irrelevant => false,
+        };
+        is_doubtful.then_some(receipt.number)
+    }
+
+    /// Whether the reply is one whose elements a reset would return, although its client may have read it.
+    pub(crate) fn wants_acknowledgement(&self, ticket: u64) -> bool {
+        !self.is_linked && matches!(self.claim(ticket), Some(Claim::Receipt(receipt)) if receipt.is_late)
+    }
+
+    /// The client gets an error or a close in place of this reply.
+    pub(crate) fn withhold(&mut self, ticket: u64) {
+        let claim = self.position(ticket).ok().and_then(|at| self.unsent.remove(at));
+        self.service
+            .receipts
+            .give_back(claim.and_then(|claim| claim.receipt()).into_iter());
     }
 
     #[inline]
@@ -148,7 +278,7 @@ impl<'a> Deliveries<'a> {
 
     /// The replies before the ticket `unwritten` are in the socket.
     pub(crate) fn on_flushed(&mut self, unwritten: u64, is_half_closed: bool) {
-        let end = self.written_bytes;
+        let (end, is_linked) = (self.written_bytes, self.is_linked);
         while self
             .unsent
             .front()
@@ -156,7 +286,19 @@ impl<'a> Deliveries<'a> {
             && let Some(claim) = self.unsent.pop_front()
         {
             match claim {
-                Claim::Receipt { receipt, .. } => self.in_transit().receipts.push_back((end, receipt)),
+                Claim::Receipt(Receipt {
+                    number, is_late, age, ..
+                }) => {
+                    // A proxy shares its client's host, and sees every close.
+                    let may_be_gone =
+                        is_half_closed || is_late && !is_linked || matches!(age, Age::Irrelevant);
+                    self.in_transit().push(Flushed {
+                        end,
+                        receipt: number,
+                        may_be_gone,
+                    });
+                }
+                Claim::Inherited { receipt, .. } => self.service.receipts.give_back([receipt].into_iter()),
                 Claim::Pop(pop) => self.send_pop(pop, is_half_closed),
             }
         }
@@ -176,6 +318,16 @@ impl<'a> Deliveries<'a> {
                 claim => self.unsent.push_back(claim),
             }
         }
+        // A close that follows a reply would have acknowledged it. A proxy ends its link after a reset too.
+        if let Some(sent) = self
+            .in_transit
+            .as_mut()
+            .filter(|_| is_half_closed && !self.is_linked)
+        {
+            sent.receipts
+                .iter_mut()
+                .for_each(|flushed| flushed.may_be_gone = true);
+        }
     }
 
     fn send_pop(&mut self, mut pop: Pop, is_half_closed: bool) {
@@ -186,38 +338,15 @@ impl<'a> Deliveries<'a> {
     }
 
     fn in_transit(&mut self) -> &mut InTransit {
-        self.in_transit.get_or_insert_with(|| {
-            let now = Instant::now();
-            Box::new(InTransit {
-                receipts: VecDeque::new(),
-                pops: Vec::new(),
-                flushed_bytes: 0,
-                acknowledged: (0, now),
-                paused_at: now,
-                poll_at: now + POLL_MIN,
-            })
-        })
+        self.in_transit
+            .get_or_insert_with(|| Box::new(InTransit::new(self.is_linked)))
     }
 
-    /// The queue may also hold the overhead of TLS and the output of an incomplete flush. Both only delay a
-    /// confirmation.
-    pub(crate) fn poll(&mut self, queue: SendQueue, service: &Service, now: Instant) {
-        let Some(sent) = &mut self.in_transit else { return };
-        let acknowledged = sent.flushed_bytes.saturating_sub(queue.unacknowledged_bytes);
-        if acknowledged > sent.acknowledged.0 {
-            sent.acknowledged = (acknowledged, now);
+    pub(crate) fn poll(&mut self, queue: SendQueue, now: Instant) {
+        if let Some(sent) = &mut self.in_transit {
+            sent.poll(queue, self.service, now);
+            self.forget_pops(queue.unacknowledged_bytes);
         }
-        let delivered = sent.receipts.partition_point(|(end, _)| *end <= acknowledged);
-        sent.settle(delivered, true, self.receipts);
-        if queue.is_paused {
-            sent.paused_at = now;
-        }
-        let silence = now - sent.acknowledged.1;
-        if queue.is_closed || (silence >= SILENCE_MAX && sent.is_host_gone(service, now)) {
-            sent.settle(sent.receipts.len(), false, self.receipts);
-        }
-        sent.poll_at = now + (silence / 2).clamp(POLL_MIN, POLL_MAX);
-        self.forget_pops(queue.unacknowledged_bytes);
     }
 
     /// Forgets the pops without a receipt whose replies count as delivered, given the size of the send queue.
@@ -230,12 +359,13 @@ impl<'a> Deliveries<'a> {
         });
     }
 
-    /// Stops waiting for evidence. Returns the elements of all receipts, and keeps only the pops that are lost.
-    pub(crate) fn give_up(&mut self, is_reset: bool) {
-        self.return_receipts();
-        if !is_reset {
-            self.forget_pops(0);
+    /// Stops waiting for evidence. Settles all receipts, and keeps only the pops that are lost.
+    pub(crate) fn give_up(&mut self, queue: SendQueue) {
+        match &mut self.in_transit {
+            Some(sent) if queue.is_closed => sent.on_reset(queue, self.service),
+            _ => self.forget_pops(0),
         }
+        self.return_receipts();
     }
 
     /// Returns nothing, because the client's next link may deliver the replies. The leader ends the receipts that are
@@ -243,8 +373,9 @@ impl<'a> Deliveries<'a> {
     pub(crate) fn leave_to_successor(&mut self) {
         let sent = self.in_transit.take().into_iter().flat_map(|sent| sent.receipts);
         let unsent = self.unsent.drain(..).filter_map(|claim| claim.receipt());
-        self.receipts
-            .release(sent.map(|(_, receipt)| receipt).chain(unsent));
+        self.service
+            .receipts
+            .release(sent.map(|flushed| flushed.receipt).chain(unsent));
     }
 
     fn return_receipts(&mut self) {
@@ -254,8 +385,9 @@ impl<'a> Deliveries<'a> {
                 .iter_mut()
                 .flat_map(|sent| sent.receipts.drain(..));
             let unsent = self.unsent.iter().filter_map(Claim::receipt);
-            self.receipts
-                .settle(sent.map(|(_, receipt)| receipt).chain(unsent), false);
+            self.service
+                .receipts
+                .give_back(sent.map(|flushed| flushed.receipt).chain(unsent));
             self.unsent.retain(|claim| claim.receipt().is_none());
         }
     }
@@ -276,24 +408,6 @@ impl<'a> Deliveries<'a> {
 impl Drop for Deliveries<'_> {
     fn drop(&mut self) {
         self.return_receipts();
-    }
-}
-
-impl InTransit {
-    /// A client that is merely not reading has `stall_timeout` to continue.
-    fn is_host_gone(&self, service: &Service, now: Instant) -> bool {
-        let since = |start: Instant| (now - start).saturating_sub(service.pauses.since(start));
-        let silence = since(self.acknowledged.1);
-        silence >= SILENCE_MAX
-            && (since(self.paused_at) >= SILENCE_MAX || silence >= service.options.stall_timeout)
-    }
-
-    /// Settles the oldest receipts.
-    fn settle(&mut self, count: usize, is_delivered: bool, receipts: &Receipts) {
-        if count > 0 {
-            let oldest = self.receipts.drain(..count).map(|(_, receipt)| receipt);
-            receipts.settle(oldest, is_delivered);
-        }
     }
 }
 

@@ -152,9 +152,20 @@ impl Pipeline {
         std::mem::replace(&mut open(&mut self.channel).1, mpsc::unbounded_channel().1)
     }
 
-    /// Whether a complete request is a write that was executed, or whose outcome is unknown.
-    pub(crate) fn may_have_written(&self) -> bool {
-        self.slots.iter().any(|slot| {
+    fn tickets_of(&self, is_selected: fn(&Slot) -> bool) -> impl Iterator<Item = u64> {
+        let all = (self.first_ticket..).zip(&self.slots);
+        all.filter(move |(_, slot)| is_selected(slot))
+            .map(|(ticket, _)| ticket)
+    }
+
+    /// The tickets of the writes that have no outcome yet.
+    pub(crate) fn pending_writes(&self) -> impl Iterator<Item = u64> {
+        self.tickets_of(|slot| matches!(&slot.state, State::Waiting(next) if next.is_write()))
+    }
+
+    /// The tickets of the complete writes that were executed, or whose outcome is unknown.
+    pub(crate) fn executed_writes(&self) -> impl Iterator<Item = u64> {
+        self.tickets_of(|slot| {
             let error = match &slot.state {
                 State::Ready(response) => response.error(),
                 _ => None,
@@ -345,6 +356,11 @@ impl Pipeline {
     #[inline]
     pub(crate) fn next_ticket(&self) -> u64 {
         self.first_ticket + self.slots.len() as u64
+    }
+
+    /// The encoding of the next reply.
+    pub(crate) fn next_encoding(&self) -> Option<Encoding> {
+        self.slots.front().map(|slot| slot.encoding)
     }
 
     /// The request with this ticket, if it is complete.

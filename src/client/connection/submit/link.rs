@@ -93,7 +93,8 @@ pub(super) fn recover(cx: &mut Context<'_>, task: &mut Task, continuation: &Cont
         && link.is_resending()
         && let Some(outcome) = link.resent.outcome(number)
     {
-        let reply = outcome.unwrap_or_else(|doubt| report(link, doubt).into());
+        let mut reply = outcome.unwrap_or_else(|doubt| report(link, doubt).into());
+        cx.deliveries.on_recovered(number, task, &mut reply);
         cx.pipeline.add_reply(reply, continuation);
         return true;
     }

@@ -340,34 +340,48 @@ async fn a_pending_write_that_may_have_had_an_effect_keeps_the_connection_open()
 }
 
 #[tokio::test]
-async fn with_delivery_at_least_once_an_outage_closes_the_connection_over_any_write() {
-    let requests = ["SET a 1", "INCR b", "INCR c"].map(resp).concat();
-    for (first, second) in [(unknown(), down()), (unknown(), Reply::Ok), (down(), unknown())] {
+async fn an_outage_closes_a_connection_over_recorded_pops_but_over_no_other_write() {
+    let unknown_text = "-UNKNOWNRESULT timed out\r\n";
+    for (requests, errors) in [
+        (["LPOP q", "SPOP s"], 0),
+        (["LPOP q", "INCR n"], 2),
+        (["INCR n", "LPOP q"], 1),
+    ] {
         // A new connection without a library name may be a worker's too.
         let mut scripted = Scripted::start();
         deliver_at_least_once(&scripted.node);
-        scripted.exchange(&resp("INCR a"), &[unknown()]).await;
-        assert_eq!(read_line(&mut scripted.client).await, "-UNKNOWNRESULT timed out");
         scripted.node.availability().set_out_of_service();
-        scripted.exchange("INCR a\n", &[unknown()]).await;
-        assert_eq!(read_line(&mut scripted.client).await, "-UNKNOWNRESULT timed out");
-        scripted.exchange(&requests, &[Reply::Ok, first, second]).await;
-        assert_eq!(rest(&mut scripted.client).await, "+OK\r\n");
+        scripted
+            .exchange(&requests.map(resp).concat(), &[unknown(), unknown()])
+            .await;
+        assert_eq!(
+            rest_after_close(&mut scripted).await,
+            unknown_text.repeat(errors),
+            "{requests:?}"
+        );
     }
 }
 
+async fn rest_after_close(scripted: &mut Scripted) -> String {
+    scripted.client.shutdown().await.unwrap();
+    rest(&mut scripted.client).await
+}
+
 #[tokio::test(start_paused = true)]
-async fn with_delivery_at_least_once_a_stop_or_a_timeout_closes_the_connection_over_any_write() {
-    for is_stop in [true, false] {
-        let mut scripted = Scripted::of_library().await;
+async fn a_node_that_is_cut_off_closes_a_worker_without_waiting_for_its_timeout() {
+    for (requests, is_closed) in [
+        (resp("BRPOP q 0"), true),
+        (resp("LPOP q") + &resp("ZPOPMIN z"), true),
+        (resp("LPOP q") + &resp("INCR n"), false),
+        (resp("BLMOVE q p LEFT LEFT 0"), false),
+        ("LPOP q\n".into(), false),
+    ] {
+        let mut scripted = Scripted::start();
         deliver_at_least_once(&scripted.node);
-        let tasks = scripted.submit(&resp("INCR a")).await;
-        if is_stop {
-            scripted.shutdown.cancel();
-        }
-        sleep(Duration::from_millis(if is_stop { 1 } else { 4000 })).await;
-        complete(tasks, &[unknown()]);
-        assert_eq!(rest(&mut scripted.client).await, "");
+        let _pending = scripted.submit(&requests).await;
+        scripted.node.availability().set_cut_off(true);
+        let closed = timeout(Duration::from_secs(1), rest(&mut scripted.client)).await;
+        assert_eq!(closed.ok(), is_closed.then(String::new), "{requests}");
     }
 }
 

@@ -81,6 +81,7 @@ async fn a_reply_that_cannot_be_written_is_returned() {
 async fn a_reply_that_the_client_does_not_acknowledge_is_returned() {
     const SILENT: SendQueue = SendQueue {
         unacknowledged_bytes: 1,
+        unsent_bytes: 1,
         is_closed: false,
         is_paused: false,
     };

@@ -28,7 +28,7 @@ impl View {
         ReplicatedSettings {
             cache: settings.cache.unwrap_or_default(),
             databases: settings.databases(),
-            delivery: self.delivery.mode,
+            delivery: self.delivery.mode_at(self.level()),
             delivery_except: self.delivery.except_text(),
             events: settings.events,
             max_memory_bytes: settings.eviction.max_memory.bytes,

@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::slot::SlotRange;
 use crate::kv::state::digests::UsersDigest;
-use crate::kv::{DeliveryKeys, DeliveryMode, SetDelivery, SetSettings};
+use crate::kv::{Confirmation, Control, DeliveryKeys, DeliveryMode, Reclaim, SetDelivery, SetSettings};
 
 const KEYS: &str = "RPUSH q a b; ZADD z 1 a 2 b; SADD s a b; RPUSH sem:1 a";
 
@@ -188,11 +188,73 @@ fn a_configuration_applies_only_when_it_changes() {
     let mut store = restored(&store, 3);
     apply(&mut store, configure(DeliveryMode::AtMostOnce));
     assert!(store.delivers_at_least_once());
-    assert!(!store.has_configured_at_least_once());
     apply(&mut store, configure(DeliveryMode::AtLeastOnce));
-    assert!(restored(&store, 3).has_configured_at_least_once());
+    assert_eq!(store.configured_exception(), None);
     apply(&mut store, configure(DeliveryMode::AtMostOnce));
-    assert!(!store.delivers_at_least_once());
+    assert_eq!(
+        restored(&store, 3).configured_exception(),
+        Some(DeliveryMode::AtMostOnce)
+    );
+}
+
+#[test]
+fn level_9_records_pops_unless_the_other_mode_was_chosen() {
+    let (mode, except) = (DeliveryMode::AtMostOnce, None);
+    let configure = DeliveryKeys { mode, except }.entry();
+    let set = Mutation::from(SetDelivery {
+        mode: Some(mode),
+        ..SetDelivery::default()
+    });
+    for (before, after, is_recorded) in [
+        (None, None, true),
+        // Level 8 stores this like no choice.
+        (Some(&set), None, true),
+        (Some(&configure), None, false),
+        (None, Some(&set), false),
+        (None, Some(&configure), false),
+    ] {
+        let mut store = Store::at_level(FeatureLevel::V8);
+        run(&mut store, "RPUSH q a b");
+        before.map(|change| apply(&mut store, change.clone()));
+        assert_eq!(pop(&mut store, "LPOP q"), None);
+        store.apply_control(store.applied() + 1, 0, &Control::RaiseLevel(FeatureLevel::V9));
+        after.map(|change| apply(&mut store, change.clone()));
+        assert_eq!(pop(&mut restored(&store, 3), "LPOP q").is_some(), is_recorded);
+    }
+}
+
+fn confirm(store: &mut Store, sent: &[u64], delivered: &[u64]) {
+    let (sent, delivered) = (sent.to_vec(), delivered.to_vec());
+    assert_eq!(apply(store, Confirmation { sent, delivered }), Reply::Ok);
+}
+
+#[test]
+fn only_its_node_returns_a_pop_that_is_sent() {
+    let mut store = covered();
+    let receipt = pop(&mut store, "LPOP q").unwrap();
+    confirm(&mut store, &[receipt], &[]);
+    let [mut overdue, mut exported, mut returned] = [(); 3].map(|()| restored(&store, 5));
+    return_overdue(&mut overdue, REDELIVER_AFTER_MS);
+    exported.return_revocable_pops().unwrap();
+    settle(&mut returned, &[], &[receipt]);
+    assert_eq!(overdue.receipt(receipt), None);
+    let lists = [overdue, exported, returned].map(|mut store| run(&mut store, "LRANGE q 0 -1"));
+    assert_eq!(lists, [list("b"), list("b"), list("a b")]);
+}
+
+#[test]
+fn a_pop_that_is_returning_can_be_neither_confirmed_nor_reclaimed() {
+    let mut store = covered();
+    let receipt = pop(&mut store, "LPOP q 2").unwrap();
+    assert_eq!(apply(&mut store, Reclaim { receipt }), Reply::Integer(1));
+    run(&mut store, "SET q other");
+    settle(&mut store, &[], &[receipt]);
+    confirm(&mut store, &[receipt], &[receipt]);
+    assert_eq!(apply(&mut store, Reclaim { receipt }), Reply::Integer(0));
+    run(&mut store, "DEL q");
+    return_overdue(&mut store, REDELIVER_AFTER_MS);
+    assert_eq!(run(&mut store, "LRANGE q 0 -1"), list("a b"));
+    assert_eq!(apply(&mut store, Reclaim { receipt }), Reply::Integer(0));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use support::linearizable::Outcome;
 
 use super::{Event, Fault, MS, Mark, World};
 use crate::simulator::connection::{CLOSED, Connection, Pending, Terms, is_end};
-use crate::simulator::node::{FOREVER_MS, Node, Process};
+use crate::simulator::node::{FOREVER_MS, Node};
 use crate::simulator::request::{Request, arguments, words};
 use leases::Leases;
 use queue::Queue;
@@ -344,21 +344,17 @@ impl World {
     }
 
     /// Checks that the request has timed out, or that its node has stopped, was removed or has installed a snapshot.
-    /// With at-least-once delivery, a node without a leader gives up earlier.
     fn check_unknown(&self, call: &Call, error: &kv::Error) {
         let node = &self.nodes[&call.node];
         let is_serving = node
             .process
             .as_ref()
             .is_some_and(|process| !process.machine().raft().is_removed());
-        let is_leaderless = |process: &Process| process.machine().raft().leader().is_none();
-        let has_given_up = self.setup.is_at_least_once && node.process.as_ref().is_some_and(is_leaderless);
         let elapsed_us =
             (self.now - call.sent_at + 2 * MS) * (1_000_000 + self.setup.drift_max_ppm) / 1_000_000;
         assert!(
             !call.survives_failover
                 || !is_serving
-                || has_given_up
                 || elapsed_us >= self.setup.request_timeout_ms * MS
                 || error.text.contains("snapshot"),
             "a write survives a change of leader: node {} gives up call {} after {} ms: {error}",

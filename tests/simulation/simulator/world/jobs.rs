@@ -9,7 +9,8 @@
 //! destination, which is read back.
 //!
 //! Some runs have a queue with the same keys in each of several databases. No job may leave its database.
-//! Some use `redelivery`, and lose no job. They may repeat one only if it was resent, or if the log has returned it.
+//! Some use `redelivery`, and lose a job only if its reply has left the node and not arrived. They may repeat one only
+//! if it was resent, or if the log has returned it.
 
 mod order;
 
@@ -98,9 +99,10 @@ impl Jobs {
         let has_keys = queue.destination.is_none() && rng.one_in(3);
         Jobs {
             queue,
-            redelivery: match setup.is_at_least_once || has_keys {
-                true => Redelivery::Requested(Vec::new()),
-                false => Redelivery::Off,
+            redelivery: match (setup.is_at_least_once, has_keys) {
+                (true, _) => Redelivery::On,
+                (false, true) => Redelivery::Requested(Vec::new()),
+                (false, false) => Redelivery::Off,
             },
             databases: [&[0][..], &[0], &[0, 1], &[2, 15]][rng.below(4) as usize],
             impatient_one_in: [0, 20, 4][rng.below(3) as usize],
@@ -331,6 +333,9 @@ impl World {
     /// job unless it has written the reply, has not seen the entry as a running member, or had too many to return.
     fn may_have_lost_job(&self, attempt: &Attempt) -> bool {
         let connection = &attempt.pending.connection;
+        if self.jobs.redelivers() {
+            return connection.has_lost(b"job") && connection.has_sent_all();
+        }
         let process = self.nodes[&connection.node].process.as_ref();
         connection.has_lost(b"job")
             || !self.is_running(connection.node, connection.boot)
@@ -360,7 +365,7 @@ impl World {
             );
         }
         assert!(
-            !redelivers || acknowledged.is_empty(),
+            !redelivers || acknowledged.len() <= unknown_pops,
             "redelivery: {acknowledged:?} are lost"
         );
         assert!(

@@ -19,7 +19,7 @@ use applications::Applications;
 
 const FAULTS: usize = 8;
 /// The time for an election, for idle clients to resume, and for recorded pops to return.
-const RECOVERY_MAX_US: u64 = 12_000 * MS;
+const RECOVERY_MAX_US: u64 = 50_000 * MS;
 
 struct Run {
     world: World,
@@ -29,7 +29,7 @@ struct Run {
 pub(super) fn run(seed: u64, trace: bool) -> Report {
     let mut rng = Rng::new(Rng::new(seed ^ u64::from_le_bytes(*b"proxying")).next_u64());
     let mut setup = Setup {
-        is_at_least_once: rng.one_in(4),
+        is_at_least_once: !rng.one_in(4),
         has_small_batches: rng.one_in(3),
         snapshot_log_bytes: [u64::MAX, u64::MAX, 10_000][rng.below(3) as usize],
         ..Setup::as_released()
@@ -39,12 +39,7 @@ pub(super) fn run(seed: u64, trace: bool) -> Report {
     }
     let mut world = World::without_faults(seed, [3, 3, 3, 5][rng.below(4) as usize], setup, trace);
     world.say(Mark::World, |world| format!("{:?}", world.setup));
-    if world.setup.is_at_least_once {
-        assert_eq!(
-            world.call_node(1, "CONFIG SET delivery at-least-once delivery-except own/*"),
-            Some(Reply::Ok)
-        );
-    }
+    world.set_delivery();
     assert_eq!(
         world.call_node(1, "XGROUP CREATE stream group $ MKSTREAM"),
         Some(Reply::Ok)

@@ -1,10 +1,12 @@
-//! Turns on `redeliver-keys` or `delivery at-least-once`, with which no acknowledged job may be lost, whatever happens
-//! to a consumer's node or connection. A job may then be received more than once.
+//! Sets `delivery` and `redeliver-keys`. With either, a pop is recorded, and its job is lost only if the network drops
+//! a reply that has left its node. A job may be received more than once.
 
 use raftline::kv::Reply;
 
 use super::{Event, MS, World};
 use crate::simulator::connection::Pending;
+use crate::simulator::node::UNRECORDED_KEYS;
+use crate::simulator::request::arguments;
 
 /// The time for a few rounds of returning a job and handing it to the next consumer.
 const SETTLE_MAX_US: u64 = 60_000 * MS;
@@ -12,8 +14,6 @@ const SETTLE_MAX_US: u64 = 60_000 * MS;
 /// Longer than a blocked consumer needs to notice a job and pop it.
 const QUIET_US: u64 = 500 * MS;
 
-/// The model of `histories` has no repeated elements.
-const AT_LEAST_ONCE: &str = "CONFIG SET delivery at-least-once delivery-except h/*";
 const REDELIVER_KEYS: &str = "CONFIG SET redeliver-keys q/*";
 
 /// The progress of the setting.
@@ -25,6 +25,15 @@ pub(super) enum Redelivery {
 }
 
 impl World {
+    /// Changes the default of a cluster without faults as the setup says.
+    pub(super) fn set_delivery(&mut self) {
+        let mut command = arguments(&["CONFIG", "SET", "delivery-except", UNRECORDED_KEYS]);
+        if !self.setup.is_at_least_once {
+            command.extend(arguments(&["delivery", "at-most-once"]));
+        }
+        assert_eq!(self.call_node(1, command), Some(Reply::Ok));
+    }
+
     /// Tries to change the setting through any node, until an attempt succeeds.
     pub(super) fn on_configure(&mut self) {
         let Redelivery::Requested(attempts) = &mut self.jobs.redelivery else {
@@ -35,14 +44,9 @@ impl World {
         } else if !self.is_over {
             let mut attempts = std::mem::take(attempts);
             attempts.retain(Pending::is_waiting);
-            let command = if self.setup.is_at_least_once {
-                AT_LEAST_ONCE
-            } else {
-                REDELIVER_KEYS
-            };
             let ids = self.targets();
             let id = ids[self.rng.below(ids.len() as u64) as usize];
-            attempts.push(self.submit(id, command));
+            attempts.push(self.submit(id, REDELIVER_KEYS));
             self.jobs.redelivery = Redelivery::Requested(attempts);
             self.at(self.lull_until.max(self.now + 100 * MS), Event::Configure);
         }

@@ -11,7 +11,8 @@
 //! | `expect CLIENT REPLY` | The oldest reply that was not expected yet must have arrived, and be this one. |
 //! | `call CLIENT COMMAND… -> REPLY` | Sends a request, waits for its reply, and expects this one. |
 //! | `waiting CLIENT` | No further reply has arrived. |
-//! | `hold CLIENT` | The node's further output neither reaches the client, nor is it acknowledged. |
+//! | `hold CLIENT` | The node's further output does not leave its host. |
+//! | `drop CLIENT` | That output leaves, but neither reaches the client, nor is it acknowledged. |
 //! | `close CLIENT` | The client closes its connection. |
 //! | `pass TIME` | Lets time pass, as in `20ms` or `4.1s`. |
 //! | `elected NODE…` | Lets time pass until one of these nodes is the newest leader. |
@@ -120,7 +121,8 @@ impl Scenario {
                 Some(pending) if pending.is_waiting() => {}
                 other => return Err(format!("found {other:?}")),
             },
-            ["hold", name] => self.client(name)?.0.slow_down(),
+            ["hold", name] => self.client(name)?.0.slow_down(true),
+            ["drop", name] => self.client(name)?.0.slow_down(false),
             ["close", name] => {
                 let connection = self.client(name)?.0.clone();
                 self.world.give_up(&connection);

@@ -35,9 +35,16 @@ impl Process {
 impl World {
     /// Connects to a node. If it does not listen, every request fails without an effect.
     pub(super) fn connect(&mut self, id: u64, terms: Terms) -> Connection {
-        let (node, may_repeat) = (&self.nodes[&id], self.setup.is_at_least_once);
-        let (connection, socket) =
-            Connection::open(id, node.boot, Terms { may_repeat, ..terms }, &self.request_log);
+        let (node, records_pops) = (&self.nodes[&id], self.setup.is_at_least_once);
+        let (connection, socket) = Connection::open(
+            id,
+            node.boot,
+            Terms {
+                records_pops,
+                ..terms
+            },
+            &self.request_log,
+        );
         match node
             .process
             .as_ref()

@@ -54,7 +54,7 @@ pub(super) fn run(seed: u64, nodes: u64, trace: bool) -> Report {
 fn start(seed: u64, nodes: u64, row: &Row, trace: bool) -> World {
     let mut rng = Rng::new(Rng::new(seed ^ u64::from_le_bytes(*b"onefault")).next_u64());
     let mut setup = Setup {
-        is_at_least_once: rng.one_in(2),
+        is_at_least_once: !rng.one_in(4),
         leases: if rng.one_in(3) {
             Leases::All
         } else {
@@ -78,6 +78,7 @@ fn start(seed: u64, nodes: u64, row: &Row, trace: bool) -> World {
     (world.jobs, world.cache) = (Jobs::new(seed, &world.setup), cache);
     world.clients.have_pair = true;
     world.await_ready_members();
+    world.set_delivery();
     world
 }
 

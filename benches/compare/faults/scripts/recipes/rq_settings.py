@@ -18,6 +18,14 @@ class Connection(Base):
         self.connect()  # asks the sentinels; by itself, a retry returns to the failed node
         super().send_packed_command(command, check_health)
 
+    def read_response(self, *args: object, **kwargs: object) -> object:
+        try:
+            return super().read_response(*args, **kwargs)
+        except redis.ResponseError as error:
+            if str(error).startswith("UNKNOWNRESULT"):  # by itself, a worker quits instead of retrying
+                raise redis.ConnectionError(str(error)) from error
+            raise
+
 
 nodes = [address.rsplit(":", 1) for address in os.environ["RAFTLINE_ADDR"].split(",")]
 sentinel_options = {**security, "ssl": bool(ca), "socket_connect_timeout": 1, "socket_timeout": 1}

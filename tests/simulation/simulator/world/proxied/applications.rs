@@ -68,6 +68,8 @@ struct Client {
     heard_at: u64,
     /// Whether its last wait may have ended like that, so that its next element can be missing for a moment.
     may_get_offer: bool,
+    /// The jobs of its recorded pops, each with its time.
+    popped: Vec<(u64, u64)>,
     /// The last value of the shared counter, and the last message of each kind.
     seen: u64,
     messages: BTreeMap<String, u64>,
@@ -82,7 +84,7 @@ struct Ledger {
     last_job: u64,
     pushed: BTreeSet<u64>,
     received: BTreeSet<u64>,
-    /// Those of them that cannot return, which a recorded pop can, and then to any consumer.
+    /// Those of them that must not return. One may if its client has gone, or a journal lacks its pop.
     taken: BTreeSet<u64>,
     /// The pops whose clients have gone, or have got an error.
     losable: usize,
@@ -172,6 +174,10 @@ impl Applications {
                 return Err(format!("each message arrives once: {name} stops at {messages:?}"));
             }
         }
+        let mut processes = world.nodes.values().filter_map(|node| node.process.as_ref());
+        if processes.any(|process| process.machine().has_unconfirmed_pops()) {
+            return Err("redelivery: some pops are neither confirmed nor returned".into());
+        }
         let lost = Vec::from_iter(self.ledger.pushed.difference(&self.ledger.received));
         match lost.len() > self.ledger.losable {
             true => Err(format!(
@@ -198,6 +204,7 @@ impl Applications {
             sent,
             heard_at: world.now,
             may_get_offer: false,
+            popped: Vec::new(),
             seen: 0,
             messages,
         }
@@ -282,8 +289,11 @@ impl Applications {
                 client.may_get_offer =
                     text == "nil" && world.now >= sent.at.max(heard_at) + UNCONFIRMED_TIMEOUT_US;
             }
-            self.ledger.on_reply(client, &text, world.setup.is_at_least_once);
+            self.ledger.on_reply(client, &text, world);
             self.done += 1;
+        }
+        for (job, _) in client.popped.extract_if(.., |(_, at)| has_gap_since(*at)) {
+            self.ledger.taken.remove(&job);
         }
         let may_close = client.role == Role::Subscriber && has_gap_since(client.heard_at);
         assert!(
@@ -332,7 +342,7 @@ impl Ledger {
         )
     }
 
-    fn on_reply(&mut self, client: &mut Client, text: &str, may_repeat: bool) {
+    fn on_reply(&mut self, client: &mut Client, text: &str, world: &World) {
         let (sent, name) = (client.sent.pop_front().expect("a request"), &client.name);
         match sent.expected {
             Expected::Exactly(_)
@@ -361,8 +371,11 @@ impl Ledger {
             Expected::Job => {
                 for job in marked_elements(text.as_bytes()) {
                     self.received.insert(job);
+                    if world.setup.is_at_least_once && is_pop(&sent.request) {
+                        client.popped.push((job, world.now));
+                    }
                     assert!(
-                        may_repeat && is_pop(&sent.request) || self.taken.insert(job),
+                        self.taken.insert(job),
                         "each job arrives once: {name} gets {job} again"
                     );
                 }
@@ -371,6 +384,10 @@ impl Ledger {
     }
 
     fn on_gone(&mut self, client: &Client, world: &World) {
+        client
+            .popped
+            .iter()
+            .for_each(|(job, _)| _ = self.taken.remove(job));
         if let Role::Consumer(command) = client.role
             && !(world.setup.is_at_least_once && is_pop(command))
         {
