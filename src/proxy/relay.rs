@@ -89,6 +89,8 @@ pub struct Relay {
     written_bytes: u64,
     has_input_ended: bool,
     is_client_gone: bool,
+    has_closed_in_order: bool,
+    /// Whether some output came too late for the client, or may have.
     has_dropped_output: bool,
     is_stopping: bool,
     /// Whether its unanswered input has met a lost link or an outage, and no link has served it since.
@@ -142,7 +144,7 @@ impl Relay {
 
     /// The client has closed, at least its sending half. Its last requests run only if nothing delays them.
     pub fn on_input_ended(&mut self) {
-        self.has_input_ended = true;
+        (self.has_input_ended, self.has_closed_in_order) = (true, true);
     }
 
     /// The proxy is stopping, and discards further input. The client can resume until a checkpoint answers
@@ -177,9 +179,14 @@ impl Relay {
     /// Tells the node how much of its output has arrived, given the state of the client's socket.
     pub fn report(&mut self, queue: SendQueue) {
         if let Some(link) = &mut self.link {
+            let without = |bytes: u64| self.written_bytes.saturating_sub(bytes + link.output_start);
             let report = Report {
-                delivered_bytes: (self.written_bytes)
-                    .saturating_sub(queue.unacknowledged_bytes + link.output_start),
+                delivered_bytes: without(queue.unacknowledged_bytes),
+                sent_bytes: if self.has_closed_in_order {
+                    0
+                } else {
+                    without(queue.unsent_bytes)
+                },
                 is_closed: queue.is_closed || self.is_client_gone,
                 is_paused: queue.is_paused || !self.output.is_empty(),
             };
@@ -368,9 +375,9 @@ impl Relay {
 
     fn release(&mut self, link: &mut Link) {
         let output = std::mem::take(&mut link.held);
+        self.has_dropped_output |= !output.is_empty() && (self.is_client_gone || self.has_closed_in_order);
         match self.is_client_gone {
-            true if output.is_empty() => {}
-            true => (link.owes_report, self.has_dropped_output) = (true, true),
+            true => link.owes_report |= !output.is_empty(),
             false => self.output.unsplit(output),
         }
     }

@@ -204,6 +204,27 @@ fn the_node_hears_of_a_slow_readers_progress() {
 }
 
 #[test]
+fn only_output_that_precedes_a_reset_can_have_been_read_without_an_acknowledgement() {
+    for (closes_first, written, sent_bytes) in [(false, 10, 10), (false, 0, 0), (true, 10, 0)] {
+        let mut relay = in_flight();
+        if closes_first {
+            relay.on_input_ended();
+        }
+        receive(&mut relay, |frame| {
+            (frame.output, frame.checkpoint) = (vec![0; 10].into(), Some(Checkpoint::default()))
+        });
+        relay.on_written(written);
+        relay.on_client_gone();
+        relay.report(SendQueue {
+            unacknowledged_bytes: written as u64,
+            ..SendQueue::default()
+        });
+        let report = sent(&mut relay).pop().unwrap().report.unwrap();
+        assert_eq!((report.delivered_bytes, report.sent_bytes), (0, sent_bytes));
+    }
+}
+
+#[test]
 fn a_client_whose_close_would_be_hidden_does_not_resume() {
     let mut relay = in_flight();
     relay.on_link_lost();

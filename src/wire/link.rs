@@ -77,6 +77,10 @@ pub(crate) struct Report {
     pub(crate) is_closed: bool,
     #[prost(bool, tag = "3")]
     pub(crate) is_paused: bool,
+    /// How much of that output the client may have read without acknowledging it. It is 0 after an orderly close, which
+    /// acknowledges all that has arrived.
+    #[prost(uint64, tag = "4")]
+    pub(crate) sent_bytes: u64,
 }
 
 /// What a node sends.

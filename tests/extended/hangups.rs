@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, TcpStream};
 
-use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
 use support::cluster::Cluster;
 use support::membership::change;

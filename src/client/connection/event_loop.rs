@@ -114,10 +114,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 reject_incomplete(cx, exceeds_free_memory());
                 continue;
             }
-            self.was_cut_off = cx.deliveries.has_unsent() && cx.service.node.availability().is_cut_off();
-            if self.was_cut_off {
-                reply::release_worker(cx);
-            }
+            self.was_cut_off = release_if_cut_off(cx);
             if is_done(cx) {
                 return self.writer.close(cx).await;
             }
@@ -187,12 +184,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Waits for the next event and handles it.
     async fn wait(&mut self, cancelled: Pin<&mut impl Future>, last_active: &mut Instant) -> io::Result<()> {
-        let Connection {
-            cx,
-            gate,
-            writer,
-            was_cut_off,
-        } = self;
+        let Connection { cx, gate, writer, .. } = self;
         let (service, phase, is_idle) = (cx.service, cx.input.phase(), cx.pipeline.is_empty());
         let may_read = decode::accepts_input(cx);
         let read_bytes = decode::prepare_read(cx, may_read);
@@ -202,7 +194,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let starved_since = cx.input.set_starved(may_time_out);
         let idle_limit = idle_timeout(cx, is_starved).filter(|_| is_idle && !gate.load.is_waiting());
         let (is_waiter, poll_at, awaits_proxy) = (writer.socket.is_waiter(), cx.poll_at(), cx.awaits_proxy());
-        let awaits_pop = cx.deliveries.has_unsent() && cx.link.is_none();
         let is_held_up = !may_read && phase == Phase::Open && cx.blocked.is_none() && !cx.contact.has_ended;
         let subscriber =
             (cx.subscriber.as_deref()).filter(|own| !own.awaits_reply(cx.pipeline.first_ticket()));
@@ -233,7 +224,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 service.counters.on_idle_closed();
                 return Err(timed_out("idle for too long"));
             }
-            () = cut_off(service, *was_cut_off), if awaits_pop => {}
+            () = cut_off(service, self.was_cut_off), if cx.deliveries.has_unsent() && cx.link.is_none() => {}
             () = reached(poll_at), if poll_at.is_some() => {}
             () = Link::acknowledged(cx.link.as_deref()), if awaits_proxy => {
                 cx.clock.on_written();
@@ -379,7 +370,16 @@ async fn elapsed(service: &Service, since: Option<Instant>, duration: Duration) 
     Box::pin(service.pauses.timeout_from(since, duration, pending::<()>())).await;
 }
 
-/// Completes when the node becomes cut off, or has a leader again. Like [`elapsed`], it keeps its state out of the task.
+/// Returns whether the connection waits for a pop on a node that is cut off.
+fn release_if_cut_off(cx: &mut Context<'_>) -> bool {
+    let is_cut_off = cx.deliveries.has_unsent() && cx.service.node.availability().is_cut_off();
+    if is_cut_off {
+        reply::release_worker(cx);
+    }
+    is_cut_off
+}
+
+/// Completes when the node becomes cut off, or has a leader again. Like [`elapsed`], it boxes its state.
 async fn cut_off(service: &Service, was_cut_off: bool) {
     Box::pin(service.node.availability().cut_off_changed(was_cut_off)).await;
 }

@@ -70,12 +70,14 @@ impl Store {
     }
 
     /// The same as `maxmemory` counts it. That omits the script cache, which has its own bound. Scripts never expire,
-    /// so generated ones would displace all keys under a small `maxmemory`, and then block all writes.
+    /// so generated ones would displace all keys under a small `maxmemory`, and then block all writes. It also omits
+    /// recorded pops, which have a bound too, so that a pop makes room for the next write as it does in Redis.
     #[inline]
     pub(crate) fn used_memory_bytes(&self) -> u64 {
         let totals = self.databases.totals();
         let (keys, bytes) = (totals.keys, totals.bytes + totals.index_bytes);
-        let of_tables = self.footprint() - footprint(keys, bytes) - self.scripts.bytes();
+        let of_tables =
+            self.footprint() - footprint(keys, bytes) - self.scripts.bytes() - self.recorded_pop_bytes();
         (of_tables + key_overhead_bytes(keys, totals.expiring) + bytes).saturating_sub(self.saved_bytes())
     }
 

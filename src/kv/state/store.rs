@@ -24,6 +24,9 @@ use crate::kv::{
     DatabaseSize, DbIndex, Garbage, LOOKUP_BATCH_SIZE, Lookups, Message, RelayStamp, Reply, SizeLimits, View,
 };
 
+/// What a lease, a session, a token or a pop takes in the indexes of its table.
+const ROW_BYTES: u64 = 128;
+
 /// The replicated state. A clone shares its memory, so cloning does not take longer for more keys.
 #[derive(Clone, Default)]
 pub struct Store {
@@ -237,18 +240,22 @@ impl Store {
     /// is the same on every node.
     #[inline]
     pub(crate) fn footprint(&self) -> u64 {
-        /// What a lease, a session, a token or a pop takes in the indexes of its table.
-        const ROW_BYTES: u64 = 128;
-        let (totals, pops) = (self.databases.totals(), self.redelivery_counts());
-        let rows =
-            self.leases.len() + self.sessions.len() + self.tokens.len() + pops.unconfirmed_pops as usize;
+        let totals = self.databases.totals();
+        let rows = self.leases.len() + self.sessions.len() + self.tokens.len();
         footprint(totals.keys, totals.bytes + totals.index_bytes)
             + rows as u64 * ROW_BYTES
             + self.cached_reply_bytes()
-            + pops.unconfirmed_bytes
+            + self.recorded_pop_bytes()
             + self.waiters.bytes()
             + self.scripts.bytes()
             + (self.libraries.bytes() + self.users.bytes()) as u64
+    }
+
+    /// The part of [`Store::footprint`] that the unconfirmed pops take.
+    #[inline]
+    pub(in crate::kv) fn recorded_pop_bytes(&self) -> u64 {
+        let pops = self.redelivery_counts();
+        pops.unconfirmed_pops * ROW_BYTES + pops.unconfirmed_bytes
     }
 
     /// The size of the replies that are cached for `ONCE` and `SEQ`.

@@ -43,12 +43,14 @@ pub(super) fn run(store: &mut Store, line: &str) -> Reply {
 }
 
 pub(super) fn store_with(lines: &str) -> Store {
-    store_at(FeatureLevel::LATEST, lines)
+    filled(Store::at_latest_level(), lines)
 }
 
 pub(super) fn store_at(level: FeatureLevel, lines: &str) -> Store {
-    let mut store = Store::new();
-    store.settings.level = level;
+    filled(Store::at_level(level), lines)
+}
+
+fn filled(mut store: Store, lines: &str) -> Store {
     apply(
         &mut store,
         &transaction(lines.split("; ").map(statement).collect()),

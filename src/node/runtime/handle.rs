@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::census::{CensusCall, CensusQueue};
 use super::memory::MemoryLimit;
@@ -17,7 +17,9 @@ use crate::kv::{
     CacheCounts, Code, DataVersion, DatabaseSize, Error, ExecutionBudget, History, LinkId, RedeliveryCounts,
     Reply, ScriptCounts, Shard,
 };
-use crate::node::api::{Answer, Inspection, Outcome, Protection, Resources, Stages, Stamp, Task, Tasks};
+use crate::node::api::{
+    Answer, Inspection, Outcome, Protection, Rescue, Resources, Stages, Stamp, Task, Tasks,
+};
 use crate::node::cluster::Directory;
 use crate::node::engine::{AppliedUsers, Availability, Inputs, Published, Shared};
 use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, Tracker};
@@ -26,6 +28,10 @@ use crate::node::memory::{Ledger, Limit, Recency};
 use crate::raft::Membership;
 use crate::storage::{Deletions, HistoryExtent};
 use crate::transport::{RotationError, Transport};
+
+const SETTLE_INTERVAL: Duration = Duration::from_millis(5);
+/// Exceeds the time for which a confirmation waits for an entry. A busy node always has newer ones.
+const SETTLE_BEFORE_COPY_MAX: Duration = Duration::from_millis(250);
 
 /// The maximum number of inputs of one kind per iteration, so that no kind starves the others.
 pub(super) const INPUTS_MAX: usize = 1024;
@@ -254,6 +260,22 @@ impl Node {
         let tasks = Tasks::new(vec![(0, task)], answers, Stamp::now());
         self.submit_tasks(tasks).ok()?;
         inbox.recv().await.map(|answer| answer.outcome)
+    }
+
+    /// Waits until the log has this node's returns and confirmations of pops. Returns whether it had them in time.
+    pub(crate) async fn settle_pops(&self, limit: Duration) -> bool {
+        let settled = async {
+            while let Some(Outcome::Reply(Reply::Integer(1..))) = self.ask(Task::CountReturns).await {
+                sleep(SETTLE_INTERVAL).await;
+            }
+        };
+        timeout(limit, settled).await.is_ok()
+    }
+
+    /// Copies the state for a file without recorded pops, which gets back the elements of the unconfirmed ones.
+    pub(crate) async fn copy_for_file(&self) -> Option<Outcome> {
+        self.settle_pops(SETTLE_BEFORE_COPY_MAX).await;
+        self.ask(Task::Rescue(Rescue::Copy { has_tail: false })).await
     }
 
     /// Whether the next request must get BUSY, unless it is [`Task::Status`] or [`Task::Rebuild`]. Call it

@@ -240,7 +240,7 @@ impl Saver {
         let save = async {
             let caught_up = self.stop.run_until_cancelled(self.catch_up()).await;
             caught_up.context("the node is shutting down")??;
-            let state = self.view(Task::Rescue(Rescue::Copy { has_tail: false })).await?;
+            let state = into_view(self.node.copy_for_file().await)?;
             self.write(state, cause, None, turn).await
         };
         let revision = save.await.inspect_err(report)?;
@@ -392,16 +392,20 @@ impl Saver {
     }
 
     async fn view(&self, task: Task) -> Result<HeldView> {
-        match self.node.ask(task).await {
-            Some(Outcome::View(view)) => Ok(view),
-            Some(Outcome::Reply(Reply::Error(error))) => Err(error.into()),
-            _ => bail!("the node is overloaded or shutting down"),
-        }
+        into_view(self.node.ask(task).await)
     }
 
     async fn version(&self) -> DataVersion {
         self.node.ask(Task::Status).await;
         self.node.data_version()
+    }
+}
+
+fn into_view(outcome: Option<Outcome>) -> Result<HeldView> {
+    match outcome {
+        Some(Outcome::View(view)) => Ok(view),
+        Some(Outcome::Reply(Reply::Error(error))) => Err(error.into()),
+        _ => bail!("the node is overloaded or shutting down"),
     }
 }
 

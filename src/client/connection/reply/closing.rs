@@ -1,20 +1,17 @@
 //! Ends a connection, and finds out before that which replies to pops have arrived.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::hangup::return_pops_from;
 use super::messages::put_subscriber_error;
 use super::writer::Writer;
-use crate::client::commands::err;
-use crate::client::connection::state::unsent_pops::give_back;
-use crate::client::connection::state::{ABANDONED, Context, Phase};
+use crate::client::connection::state::{Context, Phase};
 use crate::kv::{Code, Reply};
 use crate::net::SendQueue;
-use crate::node::Task;
 
 /// How long a connection that has failed, or whose node is stopping, waits for its last acknowledgements.
 const CLOSING_MAX: Duration = Duration::from_millis(500);
@@ -99,21 +96,4 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
 /// Returns the lost pops of a connection that has ended, including those that the node has yet to complete.
 pub(crate) fn return_pops(cx: &mut Context<'_>) {
     return_pops_from(cx, 0);
-}
-
-pub(super) fn return_pops_from(cx: &mut Context<'_>, ticket: u64) {
-    let mut pops = cx.deliveries.take_pops();
-    pops.retain(|pop| pop.ticket >= ticket);
-    if pops.is_empty() {
-        return;
-    }
-    let (node, mut inbox) = (&cx.service.node, cx.pipeline.take_inbox());
-    let (client, error) = (cx.session.client().id, Some(err(ABANDONED)));
-    if cx.blocked.is_some() && !node.tell(Task::Unblock { client, error }) {
-        // This cancels the wait too.
-        inbox.close();
-    }
-    cx.service
-        .unsent_pops
-        .spawn(give_back(pops, inbox, Arc::clone(cx.service)));
 }

@@ -16,7 +16,7 @@ use crate::client::protocol::reply::Encoding;
 use crate::client::service::Service;
 use crate::kv::rdb::{FileFormat, file_dialect, write_file};
 use crate::kv::{Code, Error, Import, Reply, Shard, err};
-use crate::node::{HeldView, Outcome, Rescue, Task, yield_to_requests};
+use crate::node::{HeldView, Outcome, yield_to_requests};
 
 /// The encoded chunks that wait for the connection.
 const QUEUED_CHUNKS: usize = 2;
@@ -70,11 +70,7 @@ async fn copy(service: &Service) -> Result<(HeldView, OwnedSemaphorePermit), Err
     let permit = service.pauses.timeout(service.options.stall_timeout, turn).await;
     let permit =
         (permit.and_then(Result::ok)).ok_or_else(|| busy("this node is sending other dumps; try again"))?;
-    match service
-        .node
-        .ask(Task::Rescue(Rescue::Copy { has_tail: false }))
-        .await
-    {
+    match service.node.copy_for_file().await {
         Some(Outcome::View(state)) if state.shard().is_some_and(|shard| shard.is_fenced) => {
             Err(Shard::fenced())
         }

@@ -12,15 +12,16 @@
 //! In Sentinel mode, a node that does not lead closes at the first write that it has not appended. `READONLY` would
 //! reach the application, and holding the write would stall a library that never asks the sentinels again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::closing::return_pops_from;
 use crate::base::words::nonzero;
-use crate::client::commands::flag;
+use crate::client::commands::{err, flag};
+use crate::client::connection::state::unsent_pops::give_back;
 use crate::client::connection::state::{ABANDONED, Context, Phase, Slot, State, Trace, slots};
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Code, Error};
-use crate::node::{Invalidation, Withdrawal, is_stopping};
+use crate::node::{Invalidation, Task, Withdrawal, is_stopping};
 
 /// A connection counts as new for this long after its first request could have timed out.
 const NEW_MARGIN: Duration = Duration::from_secs(1);
@@ -146,6 +147,24 @@ pub(super) fn try_hang_up(cx: &mut Context<'_>, slot: Slot) -> bool {
     }
     hang_up(cx);
     true
+}
+
+/// Returns the elements of the pops from `ticket` on, as soon as the node has answered them.
+pub(super) fn return_pops_from(cx: &mut Context<'_>, ticket: u64) {
+    let mut pops = cx.deliveries.take_pops();
+    pops.retain(|pop| pop.ticket >= ticket);
+    if pops.is_empty() {
+        return;
+    }
+    let (node, mut inbox) = (&cx.service.node, cx.pipeline.take_inbox());
+    let (client, error) = (cx.session.client().id, Some(err(ABANDONED)));
+    if cx.blocked.is_some() && !node.tell(Task::Unblock { client, error }) {
+        // This cancels the wait too.
+        inbox.close();
+    }
+    cx.service
+        .unsent_pops
+        .spawn(give_back(pops, inbox, Arc::clone(cx.service)));
 }
 
 fn hang_up(cx: &mut Context<'_>) {

@@ -40,13 +40,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                 }
                 self.splits_write |= cx.deliveries.wants_acknowledgement(ticket);
             }
-            if slot.ends_feed {
-                cx.push.stop();
-            }
-            if !slot.is_silent {
-                cx.output.track_latency(slot.done_at);
-            }
-            self.pinning.pin_current(ticket, slot.bytes);
+            self.begin_reply(cx, &slot, ticket);
             match slot.state {
                 State::Waiting(_) => {}
                 State::Feed(feed, access) if !cx.push.is_active() => {
@@ -90,9 +84,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         self.flush(cx).await.map(|()| count)
     }
 
+    #[inline]
+    fn begin_reply(&mut self, cx: &mut Context<'_>, slot: &Slot, ticket: u64) {
+        if slot.ends_feed {
+            cx.push.stop();
+        }
+        if !slot.is_silent {
+            cx.output.track_latency(slot.done_at);
+        }
+        self.pinning.pin_current(ticket, slot.bytes);
+    }
+
     /// Replaces the reply to a pop with an error, unless the log shows that its elements have not returned.
     async fn reclaim(&mut self, cx: &mut Context<'_>, slot: &mut Slot, receipt: u64) -> io::Result<()> {
-        let is_held = cx.service.receipts.reclaim(receipt).await;
+        // Otherwise each pop of a pipeline would wait for a timeout of its own.
+        let is_held = match cx.service.node.availability().is_cut_off() {
+            true => None,
+            false => cx.service.receipts.reclaim(receipt).await,
+        };
         if let (None, Some(link)) = (is_held, &cx.link) {
             // The next link asks again.
             link.pipe.lock().is_lost = true;

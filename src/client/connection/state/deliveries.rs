@@ -72,7 +72,7 @@ struct Receipt {
 /// Whether a record can have expired before its reply is written.
 #[derive(Clone, Copy)]
 enum Age {
-    /// Only if the process has been paused since then.
+    /// Only if the process has been paused since then, or if the record has depended on renewals.
     FreshAt(Instant),
     Doubtful,
     /// The reply is written in any case, because its transaction or script has had other effects.
@@ -251,7 +251,10 @@ impl<'a> Deliveries<'a> {
             return None;
         };
         let is_doubtful = match receipt.age {
-            Age::FreshAt(at) => at.elapsed() >= PAUSE_MIN && self.service.pauses.since(at) >= PAUSE_MIN,
+            Age::FreshAt(at) => {
+                at.elapsed() >= FRESH_MAX
+                    || at.elapsed() >= PAUSE_MIN && self.service.pauses.since(at) >= PAUSE_MIN
+            }
             Age::Doubtful => true,
             Age::Irrelevant => false,
         };
@@ -289,7 +292,7 @@ impl<'a> Deliveries<'a> {
                 Claim::Receipt(Receipt {
                     number, is_late, age, ..
                 }) => {
-                    // A proxy shares its client's host, and sees every close.
+                    // A proxy shares its client's host, and reports which replies have preceded a close.
                     let may_be_gone =
                         is_half_closed || is_late && !is_linked || matches!(age, Age::Irrelevant);
                     self.in_transit().push(Flushed {
@@ -324,9 +327,7 @@ impl<'a> Deliveries<'a> {
             .as_mut()
             .filter(|_| is_half_closed && !self.is_linked)
         {
-            sent.receipts
-                .iter_mut()
-                .for_each(|flushed| flushed.may_be_gone = true);
+            sent.doubt_client();
         }
     }
 

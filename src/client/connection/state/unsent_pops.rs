@@ -116,18 +116,17 @@ pub(crate) async fn give_back(
     }
 }
 
-/// Waits until all unsent pops are undone and all others confirmed in the log, or for [`FLUSH_MAX`]. Call it once all connections have ended.
+/// Waits until all unsent pops are undone and all others confirmed in the log, or for [`FLUSH_MAX`].
+/// Call it once all connections have ended.
 pub(crate) async fn flush_unsent_pops(service: &Service) {
     let returned = async {
         service.unsent_pops.close();
         service.unsent_pops.wait().await;
-        while let Some(Outcome::Reply(Reply::Integer(1..))) = service.node.ask(Task::CountReturns).await {
-            sleep(RETRY_INTERVAL).await;
-        }
+        service.node.settle_pops(FLUSH_MAX).await
     };
     // A node without a state has popped nothing, and may not read its queue yet.
     let has_state = service.node.published().level().is_some();
-    if has_state && timeout(FLUSH_MAX, returned).await.is_err() {
+    if has_state && timeout(FLUSH_MAX, returned).await != Ok(true) {
         tracing::warn!(
             "failed to settle the last pops; their elements may be repeated, or lost if they were not recorded"
         );

@@ -707,10 +707,16 @@ fn raft_options(id: u64) -> raft::Options {
 }
 
 fn answer(inbox: &mut mpsc::UnboundedReceiver<Answer>) -> Option<Reply> {
-    match inbox.try_recv().ok()?.outcome {
-        Outcome::Reply(reply) => Some(reply),
-        other => panic!("{other:?}"),
-    }
+    inbox.try_recv().ok().map(client_reply)
+}
+
+/// The reply without its receipt, which nothing confirms here.
+fn client_reply(answer: Answer) -> Reply {
+    let Outcome::Reply(mut reply) = answer.outcome else {
+        panic!("{:?}", answer.outcome)
+    };
+    reply.take_receipt();
+    reply
 }
 
 fn code(reply: Option<Reply>) -> Option<Code> {

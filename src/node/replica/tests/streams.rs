@@ -28,11 +28,7 @@ pub(super) fn counted(counts: std::ops::RangeInclusive<i64>) -> Vec<Reply> {
 pub(super) fn replies(inbox: &mut Inbox) -> Vec<Reply> {
     let mut answers: Vec<Answer> = std::iter::from_fn(|| inbox.try_recv().ok()).collect();
     answers.sort_by_key(|answer| answer.ticket);
-    let reply = |answer: Answer| match answer.outcome {
-        Outcome::Reply(reply) => reply,
-        other => panic!("{other:?}"),
-    };
-    answers.into_iter().map(reply).collect()
+    answers.into_iter().map(client_reply).collect()
 }
 
 fn too_large() -> Task {

@@ -325,6 +325,7 @@ fn a_wait_that_ends_while_its_acceptance_is_in_flight_has_an_unknown_result() {
 #[test]
 fn an_offer_that_settles_after_its_wait_has_failed_returns_to_its_key() {
     let mut world = start();
+    world.set_delivery(kv::DeliveryMode::AtMostOnce);
     let mut client = world.block(2, "BLPOP q 1");
     world.pass(100);
     let settled_at = world.machine(1).raft().log().last().index.0 + 2;

@@ -36,9 +36,10 @@ fn popped(key: &'static str, element: &'static str) -> Option<Reply> {
 
 impl Client {
     fn reply(&mut self) -> Option<Reply> {
-        let Outcome::Reply(reply) = self.0.try_recv().ok()?.outcome else {
+        let Outcome::Reply(mut reply) = self.0.try_recv().ok()?.outcome else {
             panic!("not a reply")
         };
+        reply.take_receipt();
         Some(reply)
     }
 

@@ -29,6 +29,9 @@ use crate::net::SendQueue;
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(250);
 
+/// No host delays an acknowledgement for longer (RFC 9293, 3.8.6.3).
+const DELAYED_ACK_MAX: Duration = Duration::from_millis(500);
+
 /// How long a client's host may acknowledge nothing, on a direct connection and on a link.
 pub(super) const SILENCE_MAX: Duration = Duration::from_millis(REDELIVER_AFTER_MS);
 const LINKED_SILENCE_MAX: Duration = Duration::from_millis(LINKED_POP_MS);
@@ -94,12 +97,22 @@ impl InTransit {
         let delivered = Vec::from_iter(self.receipts.drain(..count).map(|flushed| flushed.receipt));
         let sent = self.take_sent(queue);
         service.receipts.confirm(Confirmation { sent, delivered });
+        if !queue.is_closed && now - self.acknowledged.1.max(self.paused_at) >= DELAYED_ACK_MAX {
+            self.doubt_client();
+        }
         if self.is_host_gone(service, now) {
             service
                 .receipts
                 .give_back(self.receipts.drain(..).map(|flushed| flushed.receipt));
         }
         self.poll_at = now + ((now - self.acknowledged.1) / 2).clamp(POLL_MIN, POLL_MAX);
+    }
+
+    /// A reset no longer shows that the client has read any of the replies.
+    pub(super) fn doubt_client(&mut self) {
+        self.receipts
+            .iter_mut()
+            .for_each(|flushed| flushed.may_be_gone = true);
     }
 
     /// The number of receipts whose replies end within this much output.

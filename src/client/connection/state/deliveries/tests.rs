@@ -129,6 +129,22 @@ async fn a_reset_returns_a_recorded_pop_only_if_it_was_not_sent_or_its_client_ma
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reset_after_a_silence_returns_a_pop_that_was_sent() {
+    for (silence_ms, is_delivered) in [(200, true), (600, false)] {
+        let (service, mut tasks) = service();
+        let mut deliveries = Deliveries::new(&service);
+        recorded_pop(&mut deliveries, Duration::ZERO, false);
+        deliveries.poll(
+            queue(REPLY_BYTES, false),
+            Instant::now() + Duration::from_millis(silence_ms),
+        );
+        assert_eq!(confirmed(&mut tasks), (vec![2], vec![]));
+        deliveries.give_up(queue(REPLY_BYTES, true));
+        assert_eq!(confirmed(&mut tasks).1 == [2], is_delivered, "{silence_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_link_confirms_the_answered_pops_and_keeps_the_others() {
     let (service, mut tasks) = service();
     let mut deliveries = Deliveries::new(&service);

@@ -18,9 +18,6 @@ use crate::wire::link::{Frame, Report, ToNode, ToProxy, WINDOW_BYTES};
 /// Writes wait while this much has yet to reach the socket.
 const OUTGOING_MAX_BYTES: usize = 64 << 10;
 
-/// Two segments on a loopback interface.
-const DELAYED_MAX_BYTES: u64 = 128 << 10;
-
 /// Clones are handles to the same buffers.
 #[derive(Clone, Default)]
 pub(crate) struct Pipe(Arc<Mutex<Buffers>>);
@@ -129,12 +126,7 @@ impl Buffers {
         }
         SendQueue {
             unacknowledged_bytes,
-            // A report does not tell, but no host delays the acknowledgement of so much.
-            unsent_bytes: if unacknowledged_bytes > DELAYED_MAX_BYTES {
-                unacknowledged_bytes
-            } else {
-                0
-            },
+            unsent_bytes: unacknowledged_bytes.min(self.written_bytes.saturating_sub(self.report.sent_bytes)),
             is_closed: self.report.is_closed,
             is_paused: self.report.is_paused,
         }

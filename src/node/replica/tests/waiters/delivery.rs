@@ -6,7 +6,7 @@ use crate::kv::{DeliveryKeys, DeliveryMode, SetDelivery};
 const MODES: [DeliveryMode; 2] = [DeliveryMode::AtMostOnce, DeliveryMode::AtLeastOnce];
 
 impl World {
-    fn set_delivery(&mut self, mode: DeliveryMode) {
+    pub(super) fn set_delivery(&mut self, mode: DeliveryMode) {
         let change = SetDelivery {
             mode: Some(mode),
             ..SetDelivery::default()
@@ -101,18 +101,18 @@ fn the_configuration_takes_effect_once() {
 #[test]
 fn a_node_whose_configuration_differs_or_is_gone_reports_it() {
     let mut world = start();
-    world.configure_delivery(DeliveryMode::AtLeastOnce);
+    world.configure_delivery(DeliveryMode::AtMostOnce);
     world.nodes.get_mut(&2).unwrap().0.cx.options.delivery = Some(DeliveryKeys {
-        mode: DeliveryMode::AtMostOnce,
+        mode: DeliveryMode::AtLeastOnce,
         except: None,
     });
     world.nodes.get_mut(&3).unwrap().0.cx.options.delivery = None;
     world.pass(1000);
     assert!(!world.has_problem(1, "cluster.delivery"));
-    assert!(world.has_problem(2, "cluster.delivery (at-most-once)"));
+    assert!(world.has_problem(2, "cluster.delivery (at-least-once)"));
     assert!(world.has_problem(3, "has no cluster.delivery"));
-    assert!(world.machine(3).cx.store.delivers_at_least_once());
-    world.set_delivery(DeliveryMode::AtLeastOnce);
+    assert!(!world.machine(3).cx.store.delivers_at_least_once());
+    world.set_delivery(DeliveryMode::AtMostOnce);
     assert_eq!(
         [1, 2, 3].map(|id| world.has_problem(id, "cluster.delivery")),
         [false, true, false]
@@ -123,7 +123,7 @@ fn a_node_whose_configuration_differs_or_is_gone_reports_it() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_fails_its_requests_as_soon_as_an_election_should_have_ended() {
+fn a_node_is_cut_off_but_keeps_its_requests_once_an_election_should_have_ended() {
     for (mode, node) in MODES.into_iter().flat_map(|mode| [(mode, 1), (mode, 2)]) {
         let mut world = cluster(|_| {});
         world.set_delivery(mode);
@@ -134,17 +134,12 @@ fn a_node_that_is_cut_off_fails_its_requests_as_soon_as_an_election_should_have_
         let mut clients = [write, read, waiter];
         world.pass(1500);
         assert!(clients.iter_mut().all(|client| client.text() == "waits"));
+        assert!(!world.machine(node).outlook().is_cut_off);
         world.pass(if node == 1 { 300 } else { 800 });
-        let gives_up = mode == DeliveryMode::AtLeastOnce;
-        assert_eq!(world.machine(node).outlook().has_given_up, gives_up);
+        assert!(world.machine(node).outlook().is_cut_off);
         let later = ["INCR n", "GET n", "BLPOP q 0"].map(|line| world.block(node, line));
         for mut client in clients.into_iter().chain(later) {
-            let text = client.text();
-            let has_failed = text.starts_with("CLUSTERDOWN") || text.starts_with("UNKNOWNRESULT");
-            assert!(
-                if gives_up { has_failed } else { text == "waits" },
-                "{text} on node {node}"
-            );
+            assert_eq!(client.text(), "waits", "node {node}");
         }
         world.cut.clear();
         world.pass(1000);
