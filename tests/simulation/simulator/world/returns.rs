@@ -15,6 +15,8 @@ use super::World;
 
 /// A recorded pop returns after 5 s of log time without a confirmation. Log time runs up to 10% slow.
 const REDELIVERY_MS: u64 = 5000 * 10 / 9;
+/// The same for a pop that first waits for its link to resume.
+const LINKED_REDELIVERY_MS: u64 = REDELIVERY_MS + 30_000 * 10 / 9;
 
 #[derive(Default)]
 pub struct Returns {
@@ -71,7 +73,11 @@ impl World {
         let returns = &mut self.readers.returns;
         let counts = (returns.undone.len() + returns.tokens.len(), returns.redelivered);
         let explained = std::mem::replace(&mut returns.explained, counts);
-        let delay_ms = if counts.0 > explained.0 { 0 } else { REDELIVERY_MS };
+        let delay_ms = match (counts.0 > explained.0, self.proxy.is_some()) {
+            (true, _) => 0,
+            (false, true) => LINKED_REDELIVERY_MS,
+            (false, false) => REDELIVERY_MS,
+        };
         assert!(
             counts == explained || !self.is_untroubled_for(delay_ms),
             "an element returns only for a reason: no fault and no departure explains the entry at {}",
