@@ -80,7 +80,7 @@ async fn half_closing_clients_get_every_reply() {
     assert_eq!(fake.talk("*2\r\n$3\r\nGET\r\n").await, "");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pipelines_keep_program_order() {
     let mut fake = Fake::start(Options::default(), Duration::from_millis(5));
     let input = "SET a 1\nINCR a\nINCR a\nPING\nGET a\nSTRLEN a\nSET a x\nGET a\nECHO hi\n";
@@ -180,7 +180,7 @@ async fn a_client_may_send_everything_before_it_reads() {
 }
 
 /// What is read after a WATCH must not be older than the revision that is watched.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_is_read_while_a_watch_is_in_flight() {
     let mut fake = fake();
     let input = "SET a 1\nREAD stale\nWATCH a\nGET a\nGET b\n";
@@ -202,7 +202,7 @@ async fn in_flight_writes_that_return_values_are_limited() {
 }
 
 /// Each may copy the names of 10,000 keys.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leases_are_described_one_at_a_time() {
     let mut fake = fake();
     fake.talk("GET a\nGET a\nLEASE INFO 1\nLEASE INFO 1\nGET a\n")
@@ -897,7 +897,7 @@ proptest! {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_transaction_is_submitted_as_one_write_between_others() {
     let mut fake = Fake::start(Options::default(), Duration::from_millis(5));
     let input = "SET a 1\nMULTI\nINCR a\nGET a\nEXEC\nSET b 1\nGET a\n";

@@ -434,7 +434,10 @@ fn golden() {
     let expected = b"\x01\x01\x01\x1e\0\x02\0\x01\x6e\x01h\x01\x01f\x01v\x01\
         \0\x01\x78\x01z\0\0\x01\0\0\x01\x01m\xbf\xf0\0\0\0\0\0\0";
     assert_eq!(entry, expected[..]);
-    let store = store_with("HSET h f v; RPUSH l a b; SADD s m; ZADD z 1 m");
+    let store = store_at(
+        FeatureLevel::LATEST,
+        "HSET h f v; RPUSH l a b; SADD s m; ZADD z 1 m",
+    );
     let expected = b"\x01\x08\x01h\x01\0\0\x01\x01\x03\x01fv\x01l\x01\0\0\x02\x02\x01a\x01b\
         \x01s\x01\0\0\x03\x01\x02\x01m\x01z\x01\0\0\x04\x01\x0a\x01m\xbf\xf0\0\0\0\0\0\0";
     assert_eq!(store.view().chunks().nth(1).unwrap(), expected[..]);
