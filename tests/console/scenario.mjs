@@ -54,6 +54,23 @@ async function commandsAndRepliesStayText() {
   assert.equal(await page.locator("#reply img").count(), 0);
 }
 
+async function aLateReplyDoesNotReplaceANewerOne() {
+  const line = page.getByLabel("Command", { exact: true });
+  let onRequest;
+  const held = new Promise((resolve) => (onRequest = resolve));
+  await page.route("**/command", (route) => onRequest(route), { times: 1 });
+  await line.fill("ECHO older");
+  await press("Send");
+  const older = await held;
+  await line.fill("ECHO newer");
+  await press("Send");
+  await see("#reply", "+newer");
+  await older.fulfill({ response: await older.fetch() });
+  await (await older.request().response()).finished();
+  await page.evaluate(() => fetch("."));
+  assert.match(await page.locator("#reply").innerText(), /\+newer/);
+}
+
 async function entriesShowTheirCommandsButNoPassword() {
   const node = await leader();
   const line = 'SET "<img src=x>" "\\xff"';
@@ -165,8 +182,7 @@ async function aLateResponseLeavesTheMatchIndex() {
   const timer = await burst.evaluate((button) => setInterval(() => button.click(), 1000));
   await Promise.all([see(".chip.flying", /#\d+/), see(".chip", /#\d+ late, match stays \d+/)]);
   await page.evaluate((id) => clearInterval(id), timer);
-  // The replies to the last burst can replace the action's text at once.
-  await press("Heal");
+  await control(node, "Heal");
   await see('#actions [aria-disabled="true"]', "Heal");
 }
 
@@ -241,6 +257,7 @@ async function shardsComeFirstAndAreLinked() {
 try {
   for (const step of [
     commandsAndRepliesStayText,
+    aLateReplyDoesNotReplaceANewerOne,
     entriesShowTheirCommandsButNoPassword,
     keysAreBrowsedWithTheirTtlsAndLeases,
     everyMemberShowsItsResources,

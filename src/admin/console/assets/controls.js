@@ -31,6 +31,7 @@ export class Controls {
   /** @type {number | null} */
   selected = null;
   #pending = 0;
+  #requests = 0;
   #target = find("target", HTMLSelectElement);
   #actions = find("actions", HTMLElement);
   #reply = find("reply", HTMLElement);
@@ -47,13 +48,15 @@ export class Controls {
     onClick(this.#actions, "data-action", async (action) => {
       select(this.#target.value);
       const node = this.selected;
-      patch(this.#reply, `${action} node ${node}: ${(await post("control", { node, action })).text}`);
+      const show = this.#takeDisplay();
+      show(`${action} node ${node}: ${(await post("control", { node, action })).text}`);
     });
     find("command", HTMLFormElement).onsubmit = (event) => {
       event.preventDefault();
       const [node, line] = [Number(this.#target.value), find("line", HTMLInputElement).value];
       const count = event.submitter?.id === "burst" ? COMMANDS_MAX : 1;
-      for (let n = 0; n < count; n++) setTimeout(() => this.#send(node, line), n * BURST_GAP_MS);
+      const show = this.#takeDisplay();
+      for (let n = 0; n < count; n++) setTimeout(() => this.#send(node, line, show), n * BURST_GAP_MS);
     };
   }
 
@@ -74,12 +77,24 @@ export class Controls {
   /**
    * @param {number} node
    * @param {string} line
+   * @param {(text: string) => void} show
    */
-  async #send(node, line) {
-    if (this.#pending >= COMMANDS_MAX) return patch(this.#reply, `not sent: ${COMMANDS_MAX} commands are pending`);
+  async #send(node, line, show) {
+    if (this.#pending >= COMMANDS_MAX) return show(`not sent: ${COMMANDS_MAX} commands are pending`);
     this.#pending++;
-    patch(this.#reply, `node ${node}> ${line}\n…`);
-    patch(this.#reply, `node ${node}> ${line}\n${(await post("command", { node, line })).text}`);
+    show(`node ${node}> ${line}\n…`);
+    show(`node ${node}> ${line}\n${(await post("command", { node, line })).text}`);
     this.#pending--;
+  }
+
+  /**
+   * Returns a function that shows a request's outcome, until the user makes another request.
+   * @returns {(text: string) => void}
+   */
+  #takeDisplay() {
+    const request = ++this.#requests;
+    return (text) => {
+      if (request === this.#requests) patch(this.#reply, text);
+    };
   }
 }
