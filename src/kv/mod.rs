@@ -159,7 +159,7 @@ pub(crate) use state::sha::Sha;
 pub(crate) use state::shard::Shard;
 pub(crate) use state::split::Split;
 pub(crate) use state::stored_users::{LEVEL_9_MARK, StoredUser, StoredUsers, USER_RULES_MAX, UserRule};
-pub(crate) use state::unconfirmed::{PopFate, REDELIVER_AFTER_MS, RedeliveryCounts};
+pub(crate) use state::unconfirmed::{ENTRY_RECEIPTS_MAX, PopFate, REDELIVER_AFTER_MS, RedeliveryCounts};
 pub(crate) use state::user::User;
 pub(crate) use state::victims::{Candidates, Sources};
 pub(crate) use state::view::settings::ReplicatedSettings;

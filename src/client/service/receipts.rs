@@ -13,7 +13,9 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::base::lock;
-use crate::kv::{Confirmation, FeatureLevel, REDELIVER_AFTER_MS, Reclaim, Reply, SettleReceipts, Write};
+use crate::kv::{
+    Confirmation, ENTRY_RECEIPTS_MAX, FeatureLevel, REDELIVER_AFTER_MS, Reclaim, Reply, SettleReceipts, Write,
+};
 use crate::node::{Node, Outcome, Task};
 
 /// The pause between two batches, and after a failed one.
@@ -25,9 +27,6 @@ const OVERLAP_AFTER: Duration = Duration::from_millis(250);
 
 /// A receipt is first renewed after one to two such periods, and then after each.
 const RENEW_INTERVAL: Duration = Duration::from_millis(REDELIVER_AFTER_MS / 5);
-
-/// The most receipts in one entry.
-const ENTRY_RECEIPTS_MAX: usize = 2048;
 
 /// The most receipts of each kind that are kept for a retry.
 const RETRIED_MAX: usize = 256 << 10;

@@ -30,6 +30,9 @@ use crate::kv::{DbIndex, Malformed, Store, User};
 /// How long a pop stays recorded unless its receipt is renewed.
 pub(crate) const REDELIVER_AFTER_MS: u64 = 5000;
 
+/// The most receipts of each kind that a node puts into one entry.
+pub(crate) const ENTRY_RECEIPTS_MAX: usize = 2048;
+
 /// The memory overhead of a pop.
 const POP_BYTES: u64 = 200;
 

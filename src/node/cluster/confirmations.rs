@@ -8,7 +8,7 @@
 //! leader returns no pop during its grace period, which leaves time for that.
 
 use crate::base::limits::POPS_MAX;
-use crate::kv::{Confirmation, PopFate, Store};
+use crate::kv::{Confirmation, ENTRY_RECEIPTS_MAX, PopFate, Store};
 use crate::node::context::{Context, Host, OpenLog, PeerRequest};
 use crate::raft::{Index, NodeId, Term, Ticks};
 
@@ -18,9 +18,6 @@ const LINGER_ALONE_MS: u64 = 5;
 
 /// A confirmation is passed on again after one to two such periods, and then after each.
 const REVIEW_MS: u64 = 250;
-
-/// The most receipts of each kind in one entry or request.
-const BATCH_RECEIPTS_MAX: usize = 2048;
 
 /// Each list has at most [`POPS_MAX`] receipts.
 #[derive(Debug, Default)]
@@ -165,7 +162,7 @@ fn extend(known: &mut Confirmation, new: &Confirmation) {
 }
 
 fn batches(all: &Confirmation) -> impl Iterator<Item = Confirmation> {
-    let mut lists = [&all.sent, &all.delivered].map(|list| list.chunks(BATCH_RECEIPTS_MAX));
+    let mut lists = [&all.sent, &all.delivered].map(|list| list.chunks(ENTRY_RECEIPTS_MAX));
     std::iter::from_fn(move || {
         let [sent, delivered] = lists
             .each_mut()

@@ -3,16 +3,13 @@
 //! It first renews those of a proxy's clients, whose next link may still deliver them from the journal.
 
 use super::outage::Outages;
-use crate::kv::{ReturnOverdue, SettleReceipts};
+use crate::kv::{ENTRY_RECEIPTS_MAX, ReturnOverdue, SettleReceipts};
 use crate::node::context::{Context, OpenLog};
 use crate::raft::{Term, Ticks};
 
 /// How long the first overdue pop waits for others, and the minimum time between two entries. The pops that one crash
 /// interrupts then return together, which keeps their order.
 const BATCH_MS: u64 = 250;
-
-/// The most receipts in one entry.
-const RENEWED_MAX: usize = 2048;
 
 #[derive(Debug, Default)]
 pub(crate) struct Redelivery {
@@ -50,7 +47,7 @@ impl Redelivery {
                 .is_ok()
             };
             // After a failure, the pops are still overdue at the next attempt.
-            if linked.chunks(RENEWED_MAX).all(renew) {
+            if linked.chunks(ENTRY_RECEIPTS_MAX).all(renew) {
                 let _ = cx.propose(ReturnOverdue {});
             }
         }
