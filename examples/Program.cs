@@ -1,4 +1,4 @@
-// Connects with StackExchange.Redis, as docs/guides/connect.md describes. No test runs this program.
+// Connects with StackExchange.Redis, as docs/guides/examples.md describes. No test runs this program.
 using StackExchange.Redis;
 
 var options = ConfigurationOptions.Parse(Environment.GetEnvironmentVariable("RAFTLINE_ADDR")!);

@@ -208,7 +208,7 @@ pub fn configure_delivery(options: &mut MachineOptions, mode: &str, except: &'st
 
 /// Sets `redis.mode = "sentinel"`.
 pub fn use_sentinel_mode(options: &mut MachineOptions, service: &Service) {
-    options.redis_mode = RedisMode::Sentinel;
+    options.redis_mode = Some(RedisMode::Sentinel);
     service.set_redis_mode(RedisMode::Sentinel);
 }
 

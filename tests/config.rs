@@ -73,15 +73,20 @@ fn the_sample_is_valid_and_shows_the_defaults() {
 }
 
 #[test]
-fn redis_mode_has_four_values_and_needs_a_restart() {
+fn redis_mode_has_three_values_and_needs_a_restart() {
     let parse = |value: &str| settings(&format!("{GOOD}[redis]\nmode = '{value}'"), []);
-    let auto = parse("auto").unwrap();
-    assert_eq!(auto, settings(GOOD, []).unwrap());
+    let unset = settings(GOOD, []).unwrap();
     for value in ["cluster", "sentinel", "standalone"] {
-        assert_eq!(auto.needs_restart(&parse(value).unwrap()), ["redis.mode"]);
+        assert_eq!(unset.needs_restart(&parse(value).unwrap()), ["redis.mode"]);
     }
-    let error = parse("replica").unwrap_err().to_string();
-    assert!(error.contains("redis.mode: found"), "{error}");
+    let error = parse("auto").unwrap_err().to_string();
+    let parts = [
+        "redis.mode: found",
+        "\"standalone\"",
+        "\"sentinel\"",
+        "\"cluster\"",
+    ];
+    assert!(parts.iter().all(|part| error.contains(part)), "{error}");
     let error = refused("[redis]\nmode = 'sentinel'\n[shard]\nslots = '0-16383'");
     assert!(error.contains("a shard needs Cluster clients"), "{error}");
 }
@@ -111,20 +116,6 @@ fn auto_join_needs_authentication_and_a_reachable_address() {
     parse(&text, &[]).unwrap();
     assert!(parse(&text, &[unlisted]).unwrap_err().contains("node.advertise"));
     parse(&text, &[unlisted, ("RAFTLINE_NODE__ADVERTISE", "d")]).unwrap();
-}
-
-#[test]
-fn standalone_mode_limits_the_node_id() {
-    let config = |id: &str, mode: &str| {
-        let text = GOOD.replace("id = 1", &format!("id = {id}"));
-        parse(&format!("{text}[redis]\nmode = \"{mode}\"\n"), &[])
-    };
-    assert!(config("900000", "standalone").is_ok() && config("900001", "auto").is_ok());
-    assert!(
-        config("900001", "standalone")
-            .unwrap_err()
-            .contains("at most 900000")
-    );
 }
 
 #[test]
@@ -277,19 +268,12 @@ fn an_optional_variable_sets_a_known_key_unless_the_plain_one_does() {
 }
 
 #[test]
-fn the_keys_for_a_planned_stop_are_checked_and_need_a_restart() {
+fn the_stop_delay_is_checked_and_needs_a_restart() {
     let parse = |name: &str, value: &str| settings(GOOD, [(name.into(), value.into())]);
     let delay = |value| parse("RAFTLINE_NODE__STOP_DELAY", value);
-    let users = |value| parse("RAFTLINE_SHARD__CLUSTER_USERS", value);
     let default = delay("auto").unwrap();
     assert_eq!(default.needs_restart(&delay("0").unwrap()), ["node.stop_delay"]);
-    assert_eq!(
-        default.needs_restart(&users("*").unwrap()),
-        ["shard.cluster_users"]
-    );
-    assert_eq!(users("a, b").unwrap(), users("['a', 'b']").unwrap());
-    assert_eq!(users("").unwrap(), users("[]").unwrap());
-    assert!(delay("11m").is_err() && users("a b").is_err());
+    assert!(delay("11m").is_err());
 }
 
 #[test]

@@ -24,12 +24,9 @@ replicas: 3
 
 # The seconds for which a pod keeps serving after SIGTERM, while Kubernetes and the clients move away from it.
 stopDelaySeconds: 10
-# With shards: the users who connect only with Redis Cluster clients, which a stopping pod redirects. By default,
-# it infers which clients those are.
-# clusterUsers: ["*"]
 
-# `standalone` makes each node look like one plain Redis, as programs that have only the Service's address may need.
-# Sentinel and Cluster clients then cannot connect. Choose `sentinel` if all use Sentinel. Empty means `auto`.
+# Empty means `standalone`: each node is the same plain Redis, so clients use the Service's address. Sentinel clients need
+# `sentinel`, and Cluster clients `cluster`, which shards imply. See docs/guides/connect.md.
 redisMode: ""
 # With `at-most-once`, a failure loses a popped job instead of repeating it. See docs/guides/queues.md. Empty leaves the
 # cluster's setting as it is, which is `at-least-once` at first.

@@ -87,14 +87,13 @@ pub(crate) struct Shard {
     /// Peer addresses in other shards.
     pub(crate) seeds: Vec<String>,
     pub(crate) await_split: bool,
-    /// `None` (the default) infers which clients speak Redis Cluster.
-    pub(crate) cluster_users: Option<Vec<String>>,
 }
 
 /// `[redis]`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Redis {
-    pub(crate) mode: RedisMode,
+    /// `None` if it is not set. A shard is always in Cluster mode.
+    pub(crate) mode: Option<RedisMode>,
 }
 
 /// `[auth]`.

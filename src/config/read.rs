@@ -13,7 +13,7 @@ use crate::base::limits::PATTERNS_MAX_BYTES;
 use crate::base::platform::host_name;
 use crate::base::slot::SlotRange;
 use crate::base::units;
-use crate::client::{KEEPALIVE, KEEPALIVE_MAX, STANDALONE_NODE_ID_MAX};
+use crate::client::{KEEPALIVE, KEEPALIVE_MAX};
 use crate::kv::{DATABASES_MAX, DbSet, DeliveryKeys, DeliveryMode, FeatureLevel};
 use crate::net::TlsFiles;
 use crate::net::unix::SocketFile;
@@ -79,7 +79,7 @@ pub(super) fn config(source: &mut Source) -> Option<Config> {
     let raft = raft(source);
     let storage = storage(source);
     let limits = limits(source);
-    let redis = redis(source, node.as_ref(), &shard);
+    let redis = redis(source, &shard);
     let log = log(source);
     let auth = auth(source, &mut value_warnings);
     let tls = tls(source);
@@ -508,13 +508,12 @@ fn limits(source: &mut Source) -> Limits {
 }
 
 fn shard(source: &mut Source) -> Shard {
-    let mut table = source.section("shard", &["slots", "seeds", "await_split", "cluster_users"]);
+    let mut table = source.section("shard", &["slots", "seeds", "await_split"]);
     Shard {
         slots: source.read(&mut table, "slots", SlotRange::SYNTAX, |item| {
             SlotRange::parse(item.string()?)
         }),
         await_split: flag(source, &mut table, "await_split", false),
-        cluster_users: cluster_users(source, &mut table),
         seeds: seeds(source, &mut table),
     }
 }
@@ -539,44 +538,21 @@ fn seeds(source: &mut Source, table: &mut Table) -> Vec<String> {
     addresses
 }
 
-fn cluster_users(source: &mut Source, table: &mut Table) -> Option<Vec<String>> {
-    let item = source.take(table, "cluster_users")?;
-    let users = item
-        .split_at_commas()
-        .or_else(|| source.list(&item, "a list of user names"))?;
-    let mut names = Vec::new();
-    for user in &users {
-        match user.string() {
-            // An empty variable is an empty list.
-            Some("") => {}
-            Some(name) if is_user_name(name) => names.push(name.into()),
-            _ => source.reject(user, "a user name, or \"*\" for all users"),
-        }
-    }
-    Some(names)
-}
-
-fn redis(source: &mut Source, node: Option<&Identity>, shard: &Shard) -> Redis {
-    const MODES: &str = "\"auto\", \"cluster\", \"sentinel\" or \"standalone\"";
+fn redis(source: &mut Source, shard: &Shard) -> Redis {
+    const MODES: &str = "\"standalone\" for clients with one address or the proxy, \"sentinel\" for Sentinel clients, \
+                         or \"cluster\" for Cluster clients";
     let mut table = source.section("redis", &["mode"]);
     let mode = source.read(&mut table, "mode", MODES, |item| RedisMode::parse(item.string()?));
-    let mode = mode.unwrap_or_default();
-    if let Some(node) = node
-        && mode == RedisMode::Standalone
-        && node.id.0 > STANDALONE_NODE_ID_MAX
-    {
-        let expected =
-            format!("at most {STANDALONE_NODE_ID_MAX} in standalone mode, where client IDs contain it");
-        source.reject_key("node.id", &node.id.to_string(), &expected);
-    }
-    if mode == RedisMode::Sentinel && shard.slots.is_some() {
+    if mode == Some(RedisMode::Sentinel) && shard.slots.is_some() {
         source.reject_key(
             "redis.mode",
             "\"sentinel\"",
             "another mode, because a shard needs Cluster clients",
         );
     }
-    Redis { mode }
+    Redis {
+        mode: shard.slots.map(|_| RedisMode::Cluster).or(mode),
+    }
 }
 
 fn log(source: &mut Source) -> Log {

@@ -46,7 +46,7 @@ impl Config {
             limits.max_resident_memory, limits.max_execution_time, cluster.delivery, cluster.cache_databases,
             cluster.auto_join, cluster.found_unanimously, listen.allow_plaintext_peers, cluster.secret_file,
             storage.history, limits.tcp_keepalive, limits.run_abandoned_writes, raft.max_lease_distance,
-            node.priority, node.stop_delay, shard.slots, shard.seeds, shard.await_split, shard.cluster_users,
+            node.priority, node.stop_delay, shard.slots, shard.seeds, shard.await_split,
             listen.unix_socket, redis.mode
         }
     }

@@ -48,7 +48,7 @@ pub(crate) use api::{
 };
 pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
-pub(crate) use cluster::{ClusterClients, Replication, ShardMap, is_announcement, uncovered};
+pub(crate) use cluster::{Replication, ShardMap, is_announcement, uncovered};
 pub use context::{APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, SnapshotEvent};
 pub(crate) use diagnostics::{
     ClusterHealth, ClusterMember, ClusterView, LinkState, MemberView, VIEW_MAX_BYTES,
@@ -64,9 +64,7 @@ pub(crate) use memory::{
     Account, Ledger, Limit, MemoryState, Recency, Reservation, eviction_target, max_memory_for,
 };
 pub use replica::Replica;
-pub(crate) use runtime::{
-    CensusCall, Faults, announce_leader, is_stopping, link_shards, share_cluster_clients,
-};
+pub(crate) use runtime::{CensusCall, Faults, announce_leader, is_stopping, link_shards};
 pub use runtime::{Loaded, Node, Queue, persist_batch, yield_to_requests};
 pub(crate) use runtime::{NodeError, Options, Pulse, run, stopping};
 pub(crate) use scripts::{Report, ServerRequest, is_known_to_scripts, script_reruns};

@@ -19,7 +19,7 @@ use crate::client::{self, Service};
 use crate::config::{Config, Member};
 use crate::kv::SizeLimits;
 use crate::net::{Sockets, Tls};
-use crate::node::{self, MachineOptions, Node, NodeError, Pulse, ReadMode, RedisMode};
+use crate::node::{self, MachineOptions, Node, NodeError, Pulse, ReadMode};
 use crate::raft::{self, Addresses, Membership, Window};
 use crate::storage;
 use crate::systemd::Watchdog;
@@ -155,10 +155,7 @@ fn shard_linker(
 fn configure(service: &Service, config: &Config) {
     service.set_login_timeout(config.auth.login_timeout);
     service.set_keepalive(config.limits.tcp_keepalive);
-    service.set_redis_mode(config.redis.mode);
-    if let Some(names) = &config.shard.cluster_users {
-        service.set_cluster_users(names.clone());
-    }
+    service.set_redis_mode(config.redis.mode.unwrap_or_default());
     config.launch.directives.apply(service);
 }
 
@@ -300,17 +297,11 @@ fn machine_options(config: &Config) -> MachineOptions {
         scales_log: config.storage.snapshot_log_bytes.is_none() && !config.storage.fixed_snapshot_interval,
         bounds_cache_history: config.launch.bounds_cache_history,
         history: config.storage.history,
-        redis_mode: match config.redis.mode {
-            RedisMode::Standalone if config.shard.slots.is_some() => RedisMode::Auto,
-            mode => mode,
-        },
+        redis_mode: config.redis.mode,
         lease_reads: config.raft.lease_reads,
         renames_digest: config.launch.directives.renames.digest(),
         cache_databases: config.cluster.cache_databases,
-        delays_stop: config
-            .node
-            .stop_delay
-            .map_or(config.shard.slots.is_some(), |delay| !delay.is_zero()),
+        delays_stop: config.node.stop_delay.is_some_and(|delay| !delay.is_zero()),
         auto_join: config.cluster.auto_join,
         founds_unanimously: config.cluster.found_unanimously && !config.cluster.auto_join,
         join_secret: config.cluster.secret_file.clone(),

@@ -1,4 +1,4 @@
-//! Go and Java applications through faults: behind the proxy, and as Sentinel clients with `redis.mode = "sentinel"`.
+//! Go and Java applications through faults: behind the proxy, and directly in each `redis.mode`.
 //!
 //! Unlike the programs of `matrix`, those in `go/` and `java/` make their own load and check their own data. Their
 //! arguments are a mode and the libraries to run, and their environment is that of every script.
@@ -8,6 +8,7 @@
 //! | `single` | The first address, with default settings |
 //! | `sentinel` | All addresses as sentinels, with default settings |
 //! | `manual` | The same, with the settings that the manual prints |
+//! | `cluster` | All addresses as the seeds of a Cluster client, with default settings |
 //! | `replicas` | The replicas that the sentinels name, and only reads |
 //!
 //! Each library repeats several activities ten times a second, such as `request`, `message`, `pop` and `lock`. The
@@ -42,6 +43,8 @@ use support::wait::{SOON, let_pass, wait_until};
 
 const GO: [&str; 2] = ["go-redis", "rueidis"];
 const JAVA: [&str; 4] = ["lettuce", "jedis", "redisson", "spring"];
+/// Spring runs the Cluster client of Lettuce.
+const JAVA_CLUSTER: [&str; 3] = ["jedis", "redisson", "spring"];
 /// These read from a socket without a timeout, so they stay on a frozen node.
 const WITHOUT_TIMEOUT: [(&str, &str); 5] = [
     ("go-redis", "message"),
@@ -261,9 +264,50 @@ fn all_libraries_work_through_the_proxy() {
 
 #[test]
 fn the_settings_of_the_manual_work_in_sentinel_mode() {
-    let builder = Cluster::builder(3).set("redis", "mode = \"sentinel\"");
+    let builder = Cluster::builder(3).in_mode("sentinel");
     let cluster = upgraded(builder.steady().alone().start());
     transfer_once(&cluster, "manual", &cluster.addresses());
+}
+
+#[test]
+fn all_libraries_work_with_one_address_by_default() {
+    let cluster = upgraded(Cluster::builder(3).steady().alone().start());
+    transfer_once(&cluster, "single", &[cluster.client_address(cluster.leader())]);
+}
+
+#[test]
+fn cluster_clients_work_in_cluster_mode() {
+    let cluster = upgraded(Cluster::builder(3).in_mode("cluster").steady().alone().start());
+    if let Some(mut applications) =
+        Applications::start_only("cluster", &cluster.addresses(), &GO, &JAVA_CLUSTER)
+    {
+        cluster.make_leader(cluster.follower());
+        applications.recover("transfer");
+        applications.finish(damage);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn twenty_transfers_damage_nothing_by_default_or_in_cluster_mode() {
+    let transfer = |cluster: &Cluster, mode, java: &[&str]| {
+        // With slower commits, each transfer meets writes in flight.
+        cluster.proxy().set_round_trip(Duration::from_millis(20));
+        if let Some(mut applications) = Applications::start_only(mode, &cluster.addresses(), &GO, java) {
+            for _ in 0..20 {
+                cluster.make_leader(cluster.leader() % 3 + 1);
+                applications.recover("transfer");
+            }
+            applications.finish(damage);
+        }
+    };
+    transfer(&cluster_in("standalone"), "single", &JAVA);
+    transfer(&cluster_in("cluster"), "cluster", &JAVA_CLUSTER);
+    transfer(
+        &Cluster::builder(3).proxied().alone().start_shards(1)[0],
+        "cluster",
+        &JAVA_CLUSTER,
+    );
 }
 
 /// The baseline: the programs report nothing on a healthy Redis.
@@ -278,7 +322,7 @@ fn all_libraries_work_on_redis() {
 }
 
 fn through_the_proxy(faults: impl FnOnce(&mut Applications, &mut Cluster)) {
-    let mut cluster = cluster_in("auto");
+    let mut cluster = cluster_in("standalone");
     let proxy = Sidecar::start(&cluster.addresses(), &[]).ready();
     if let Some(mut applications) = Applications::start("single", &[proxy.address]) {
         faults(&mut applications, &mut cluster);
@@ -320,22 +364,6 @@ fn in_sentinel_mode(
 #[ignore = "slow"]
 fn planned_changes_damage_nothing_in_sentinel_mode() {
     in_sentinel_mode("sentinel", damage, Applications::survive_planned_changes);
-}
-
-#[test]
-#[ignore = "slow"]
-fn planned_stops_repeat_no_write_of_go_clients_in_auto_mode() {
-    let mut cluster = cluster_in("auto");
-    cluster.proxy().set_round_trip(Duration::from_millis(20));
-    if let Some(mut applications) = Applications::start_only("sentinel", &cluster.addresses(), &GO, &[]) {
-        for _ in 0..10 {
-            let leader = cluster.leader();
-            Fault::Stopped.inject(&mut cluster, leader);
-            applications.recover("stop");
-            Fault::Stopped.heal(&mut cluster, leader);
-        }
-        applications.finish(damage);
-    }
 }
 
 fn leave_the_leader(fault: Fault) {
@@ -416,7 +444,7 @@ fn sentinel_clients_start_while_their_first_sentinel_is_loading() {
 }
 
 fn leave_a_follower(fault: Fault, go: &[&str], java: &[&str]) {
-    let mut cluster = cluster_in("auto");
+    let mut cluster = cluster_in("sentinel");
     let Some(mut readers) = Applications::start_only("replicas", &cluster.addresses(), go, java) else {
         return;
     };

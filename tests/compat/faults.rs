@@ -13,7 +13,7 @@ const OUTAGE: Duration = Duration::from_secs(10);
 
 /// Three nodes with this `redis.mode`. Node 1 leads and is the clients' first address, which is their worst case.
 pub fn cluster_in(mode: &str) -> Cluster {
-    let builder = Cluster::builder(3).set("redis", &format!("mode = {mode:?}"));
+    let builder = Cluster::builder(3).in_mode(mode);
     let cluster = upgraded(builder.proxied().alone().start());
     cluster.make_leader(1);
     cluster

@@ -1,4 +1,4 @@
-"""The standalone client of Valkey GLIDE, with default settings, works with all addresses and with any one of them."""
+"""The standalone client of Valkey GLIDE, with default settings, works with any one address, and rejects several."""
 
 import asyncio
 
@@ -17,11 +17,14 @@ async def use(nodes):
 
 
 async def main():
-    # Earlier clients stay connected, and must not be taken for a part of the next one.
-    clients = [await use(nodes) for nodes in (NODES, *([node] for node in NODES), NODES)]
-    clients += await asyncio.gather(*(use(NODES) for _ in range(4)))
-    for client in clients:
-        await client.close()
+    for node in NODES:
+        await (await use([node])).close()
+    try:
+        await use(NODES)
+    except glide.ClosingError as error:
+        assert "Primary conflict" in str(error) or "PrimaryConflict" in str(error), error
+    else:
+        raise AssertionError("it has connected to several primaries")
 
 
 asyncio.run(main())

@@ -61,12 +61,11 @@ fn redis_cli_and_traefik() {
 }
 
 #[test]
-fn glide_connects_with_all_addresses_and_with_any_one() {
+fn glide_connects_with_any_one_address_and_fails_with_all() {
     let Some(installation) = Installation::find() else {
         return;
     };
-    // The nodes must see the handshakes of one client at about the same time.
-    let cluster = upgraded(Cluster::builder(3).steady().alone().start());
+    let cluster = upgraded(Cluster::builder(3).steady().start());
     installation
         .start("glide_addresses.py", &cluster, &cluster.ids())
         .finish();
@@ -89,32 +88,32 @@ fn wait_for_progress(cluster: &Cluster, scripts: &mut [Script], counters: &[&str
 }
 
 #[test]
-fn sentinel_and_cluster_clients_survive_failovers_without_stale_reads() {
-    const COUNTERS: &[&str] = &[
-        "redis-py-sentinel",
-        "redis-py-cluster",
-        "ioredis-sentinel",
-        "ioredis-cluster",
-        "ioredis5-cluster",
-        "node-redis-sentinel",
-        "node-redis-cluster",
-    ];
+fn sentinel_clients_survive_failovers_without_stale_reads() {
+    survive_failovers("sentinel", &["redis-py", "ioredis", "node-redis"]);
+}
+
+#[test]
+fn cluster_clients_survive_failovers_without_stale_reads() {
+    survive_failovers("cluster", &["redis-py", "ioredis", "ioredis5", "node-redis"]);
+}
+
+fn survive_failovers(mode: &str, counters: &[&str]) {
     let Some(installation) = Installation::find() else {
         return;
     };
-    let mut cluster = upgraded(Cluster::builder(3).steady().start());
+    let mut cluster = upgraded(Cluster::builder(3).steady().in_mode(mode).start());
     let mut scripts =
         ["discovery.py", "discovery.cjs"].map(|name| installation.start(name, &cluster, &cluster.ids()));
     for _ in 0..2 {
-        wait_for_progress(&cluster, &mut scripts, COUNTERS);
+        wait_for_progress(&cluster, &mut scripts, counters);
         let leader = cluster.leader();
         cluster.kill_9(leader);
-        wait_for_progress(&cluster, &mut scripts, COUNTERS);
+        wait_for_progress(&cluster, &mut scripts, counters);
         cluster.restart(leader);
         cluster.caught_up(leader);
     }
     cluster.make_leader(cluster.follower());
-    wait_for_progress(&cluster, &mut scripts, COUNTERS);
+    wait_for_progress(&cluster, &mut scripts, counters);
     scripts.into_iter().for_each(Script::finish);
 }
 
@@ -182,7 +181,9 @@ fn sidekiq_with_redelivery_loses_no_job_while_its_node_is_killed() {
     let Some(installation) = Installation::find().filter(|_| require_tool("sidekiq")) else {
         return;
     };
-    let builder = Cluster::builder(3).set("raft", "election_timeout = \"300ms\"");
+    let builder = Cluster::builder(3)
+        .in_mode("sentinel")
+        .set("raft", "election_timeout = \"300ms\"");
     let mut cluster = upgraded(builder.start());
     assert_eq!(cluster.call(1, "CONFIG SET redeliver-keys queue:*"), Reply::ok());
     let mut scripts = [installation.start("sidekiq_jobs.rb", &cluster, &cluster.ids())];

@@ -100,9 +100,11 @@ impl Programs {
         Matrix { fleet, round: 0 }
     }
 
-    fn start_sentinel_clients(&self, cluster: &Cluster) -> Matrix {
-        self.start(|mode| match mode {
-            "sentinel" => cluster.addresses(),
+    /// Starts the clients that this `redis.mode` serves. Those with one address connect to node 2.
+    fn start_in(&self, redis_mode: &str, cluster: &Cluster) -> Matrix {
+        self.start(|mode| match (mode, redis_mode) {
+            ("single", "standalone") => vec![cluster.client_address(2)],
+            _ if mode == redis_mode => cluster.addresses(),
             _ => Vec::new(),
         })
     }
@@ -174,17 +176,11 @@ fn send(server: SocketAddr, requests: &[String]) {
     });
 }
 
-/// Starts a cluster with this `redis.mode`, and the clients that it serves. Those with one address connect to node 2.
+/// Starts a cluster with this `redis.mode`, and the clients that it serves.
 fn start(redis_mode: &str) -> Option<(Cluster, Matrix)> {
     let programs = Programs::find()?;
     let cluster = cluster_in(redis_mode);
-    let mut matrix = match redis_mode {
-        "sentinel" => programs.start_sentinel_clients(&cluster),
-        _ => programs.start(|mode| match mode {
-            "single" => vec![cluster.client_address(2)],
-            _ => cluster.addresses(),
-        }),
-    };
+    let mut matrix = programs.start_in(redis_mode, &cluster);
     matrix.round(&[cluster.client_address(3)], &[]);
     cluster.make_leader(1);
     Some((cluster, matrix))
@@ -239,7 +235,7 @@ fn isolated_leader(redis_mode: &str) -> Option<()> {
 fn lost_quorum(redis_mode: &str) -> Option<()> {
     let (programs, cluster) = (Programs::find()?, cluster_in(redis_mode));
     let (mut matrix, servers) = (
-        programs.start_sentinel_clients(&cluster),
+        programs.start_in(redis_mode, &cluster),
         [cluster.client_address(3)],
     );
     matrix.round(&servers, &[]);
@@ -248,11 +244,16 @@ fn lost_quorum(redis_mode: &str) -> Option<()> {
     Some(())
 }
 
-fn isolated_first_sentinel(redis_mode: &str) -> Option<()> {
-    let (programs, mut cluster) = (Programs::find()?, cluster_in(redis_mode));
+#[test]
+#[ignore = "slow"]
+fn clients_start_while_their_first_sentinel_is_isolated() {
+    let Some(programs) = Programs::find() else {
+        return;
+    };
+    let mut cluster = cluster_in("sentinel");
     cluster.make_leader(3);
     Fault::CutOff.inject(&mut cluster, 1);
-    let (start, mut matrix) = (Instant::now(), programs.start_sentinel_clients(&cluster));
+    let (start, mut matrix) = (Instant::now(), programs.start_in("sentinel", &cluster));
     matrix.fleet.remove(STAYS_WITH_ISOLATED_SENTINEL);
     matrix.recover(
         "first sentinel isolated",
@@ -260,10 +261,8 @@ fn isolated_first_sentinel(redis_mode: &str) -> Option<()> {
         &[cluster.client_address(3)],
         &[],
     );
-    Some(())
 }
 
-/// In the other modes, redis-rb and Predis raise `LOADING`.
 #[test]
 #[ignore = "slow"]
 fn clients_start_while_their_first_node_loads_in_sentinel_mode() {
@@ -273,37 +272,42 @@ fn clients_start_while_their_first_node_loads_in_sentinel_mode() {
     let mut cluster = cluster_in("sentinel");
     cluster.make_leader(3);
     if let Some(_disk) = keep_loading(&mut cluster, 1) {
-        let (start, mut matrix) = (Instant::now(), programs.start_sentinel_clients(&cluster));
+        let (start, mut matrix) = (Instant::now(), programs.start_in("sentinel", &cluster));
         matrix.recover("first sentinel loading", start, &[cluster.client_address(3)], &[]);
     }
 }
 
-/// Runs each scenario with two values of `redis.mode`. An attribute applies to the test of `auto`.
-macro_rules! in_both_modes {
+/// Runs each scenario in each `redis.mode`.
+macro_rules! in_each_mode {
     ($($(#[$attribute:meta])? $scenario:ident,)*) => {$(
         mod $scenario {
             #[test]
             $(#[$attribute])?
-            fn in_auto_mode() {
-                super::$scenario("auto");
+            fn by_default() {
+                super::$scenario("standalone");
             }
 
             #[test]
-            #[ignore = "slow"]
+            $(#[$attribute])?
             fn in_sentinel_mode() {
                 super::$scenario("sentinel");
+            }
+
+            #[test]
+            $(#[$attribute])?
+            fn in_cluster_mode() {
+                super::$scenario("cluster");
             }
         }
     )*};
 }
 
-in_both_modes! {
+in_each_mode! {
     killed_leader,
     #[ignore = "slow"] rolling_restart,
     #[ignore = "slow"] transfers,
     #[ignore = "slow"] isolated_leader,
     #[ignore = "slow"] lost_quorum,
-    #[ignore = "slow"] isolated_first_sentinel,
 }
 
 /// The baseline: a plain Redis with a Sentinel, and a Redis Cluster of one node.

@@ -1,4 +1,4 @@
-//! Libraries that count their peers, in standalone mode.
+//! Libraries that count their peers.
 
 use crate::upgraded;
 use support::cluster::Cluster;
@@ -9,7 +9,6 @@ fn socket_io_and_bullmq_find_their_peers_on_other_nodes() {
     let Some(installation) = Installation::find() else {
         return;
     };
-    let builder = Cluster::builder(3).steady().set("redis", "mode = \"standalone\"");
-    let cluster = upgraded(builder.start());
+    let cluster = upgraded(Cluster::builder(3).steady().start());
     installation.start("peers.cjs", &cluster, &[1, 2]).finish();
 }

@@ -11,9 +11,7 @@ from pathlib import Path
 
 import glide
 import redis
-from redis.backoff import ConstantBackoff
 from redis.cluster import ClusterNode, RedisCluster
-from redis.retry import Retry
 
 from common import NODES
 
@@ -25,9 +23,6 @@ for _, queue in ipairs(KEYS) do redis.call('RPUSH', queue, 'job') end
 redis.call('PUBLISH', 'news', ARGV[1])
 """
 COUNTS = {}
-PLAIN = {"username": "plain", "password": PASSWORD, "ssl": True, "ssl_ca_certs": CA}
-# A plain client has to wait for its node. This retries no error reply such as MOVED.
-RECONNECT = Retry(ConstantBackoff(0.2), -1, (redis.ConnectionError,))
 
 
 def check_counters(key, one, other):
@@ -40,28 +35,7 @@ def connect():
     return RedisCluster(startup_nodes=nodes, password=PASSWORD, ssl=True, ssl_ca_certs=CA, decode_responses=True)
 
 
-def members():
-    """The addresses of each tag's shard, with the leader first."""
-    with connect() as client:
-        slots = client.nodes_manager.slots_cache
-        return [[(node.host, node.port) for node in slots[client.keyslot(tag)]] for tag in TAGS]
-
-
-def connect_plain():
-    return [redis.Redis(*nodes[0], retry=RECONNECT, **PLAIN) for nodes in members()]
-
-
-def connect_sentinel():
-    sentinels = (redis.Sentinel(nodes, sentinel_kwargs={"retry": None, **PLAIN}) for nodes in members())
-    return [sentinel.master_for("test", retry=RECONNECT, **PLAIN) for sentinel in sentinels]
-
-
-def count(clients, _):
-    for tag, client in zip(TAGS, clients, strict=True):
-        client.incr(f"{tag}plain")
-
-
-def repeat(name, one_round, connect=connect):
+def repeat(name, one_round):
     client = connect()
     for number in itertools.count():
         try:
@@ -140,11 +114,6 @@ async def repeat_glide():
 
 
 threading.excepthook = lambda failure: (threading.__excepthook__(failure), os._exit(1))
-for arguments in (
-    ("feeder", feed),
-    ("redis-py", redis_py_round),
-    ("plain", count, connect_plain),
-    ("sentinel", count, connect_sentinel),
-):
+for arguments in (("feeder", feed), ("redis-py", redis_py_round)):
     threading.Thread(target=repeat, args=arguments, daemon=True).start()
 asyncio.run(repeat_glide())

@@ -73,7 +73,6 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
     };
     for (seeds, restarted) in [(0, 1..3), (1, 0..1)] {
         let mut clients = setup.clients(&shards[seeds]);
-        clients.await_rounds_of(&["plain", "sentinel"]);
         for shard in &mut shards[restarted] {
             let leader = shard.leader();
             for id in shard.ids_without(leader).into_iter().chain([leader]) {
@@ -90,7 +89,7 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
                 shard.caught_up(id);
             }
         }
-        clients.assert_no_error(&["plain", "sentinel"]);
+        clients.assert_no_error(&[]);
         clients.finish(shards[seeds].client_address(1));
     }
 }
@@ -99,11 +98,8 @@ fn cluster_clients_have_no_error_in_a_rolling_restart() {
 #[test]
 #[ignore = "slow"]
 fn clients_have_no_error_when_sigterm_alone_stops_each_node() {
-    const OTHERS: [&str; 3] = ["plain", "sentinel", "pausing"];
-    let settings = [
-        ("node", "stop_delay = '7s'"),
-        ("shard", "cluster_users = ['default']"),
-    ];
+    const OTHERS: [&str; 1] = ["pausing"];
+    let settings = [("node", "stop_delay = '7s'")];
     let Some((setup, mut shards)) = Setup::with_settings(&settings) else {
         return;
     };
@@ -116,7 +112,7 @@ fn clients_have_no_error_when_sigterm_alone_stops_each_node() {
             }
             assert!(shard.terminate(id).0.success());
             clients.await_rounds();
-            clients.await_rounds_of(&["sentinel", "pausing"]);
+            clients.await_rounds_of(&OTHERS);
             shard.restart(id);
             shard.caught_up(id);
         }
@@ -134,7 +130,6 @@ fn cluster_clients_lose_no_write_in_a_split() {
     let parts = ["5461-7999", "8000-10921"].map(|slots| shards.add_waiting(slots));
     let mut clients = setup.clients(&shards[0]);
     let addresses = [1, parts[0], parts[1]].map(|shard| shards[shard].client_address(1).to_string());
-    // The plain and Sentinel clients are connected too.
     let output = setup
         .raftline()
         .args(["split", "--yes", "--addr"])
@@ -147,11 +142,11 @@ fn cluster_clients_lose_no_write_in_a_split() {
 }
 
 #[test]
-fn an_unattended_split_stops_for_a_sentinel_client_but_not_for_a_cluster_client() {
+fn an_unattended_split_stops_for_a_plain_client_but_not_for_a_cluster_client() {
     let Some(installation) = Installation::find() else {
         return;
     };
-    let shards = Cluster::builder(1).start_for_split();
+    let shards = Cluster::builder(1).in_mode("cluster").start_for_split();
     shards[0].await_level(raftline::kv::FeatureLevel::LATEST.0);
     let mut script = installation.command_for("split.py", &shards[0], &[1]);
     script.arg(support::tools::raftline()).args(["split", "--addr"]);

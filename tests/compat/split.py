@@ -1,12 +1,11 @@
-"""An application on an unsharded cluster keeps working: the split waits until it has moved from Sentinel to Cluster."""
+"""An application on an unsharded cluster keeps working: the split waits until it has moved to a Cluster client."""
 
-import os
 import subprocess
 import sys
 
 import redis
 
-from common import HOST, NODES, PORT
+from common import HOST, PORT
 
 
 def split(flag):
@@ -14,15 +13,13 @@ def split(flag):
 
 
 cluster = redis.RedisCluster(HOST, PORT)
-sentinel = redis.Sentinel(NODES)
-master = sentinel.master_for(os.environ["SERVICE"])
+master = redis.Redis(HOST, PORT, lib_name="plain")
 master.mset({"a": 1, "b": 2})
 tool = split("--check")
 output = tool.communicate()[0]
-assert tool.returncode == 1 and "redis-py on" in output and "WILL STOP WORKING" in output, output
+assert tool.returncode == 1 and "plain on" in output and "WILL STOP WORKING" in output, output
 assert master.mget("a", "b") == [b"1", b"2"]
-for client in [master, *sentinel.sentinels]:
-    client.connection_pool.disconnect()
+master.connection_pool.disconnect()
 
 # Leaves only a connection that has never sent CLUSTER.
 cluster.disconnect_connection_pools()

@@ -14,7 +14,7 @@ fn expect(client: &mut Client, request: &str, part: &str) {
 
 #[test]
 fn wait_and_discovery_on_a_follower_notice_a_dead_member() {
-    let mut cluster = upgraded(Cluster::builder(3).steady().start());
+    let mut cluster = upgraded(Cluster::builder(3).steady().in_mode("cluster").start());
     let followers = cluster.ids_without(cluster.leader());
     let mut client = cluster.client(followers[0]);
     expect(&mut client, "SET k 1", "OK");
@@ -33,7 +33,7 @@ fn wait_and_discovery_on_a_follower_notice_a_dead_member() {
 
 #[test]
 fn a_deposed_leader_serves_stale_reads_only_on_request() {
-    let cluster = Cluster::builder(3).steady().proxied().start();
+    let cluster = Cluster::builder(3).steady().proxied().in_mode("cluster").start();
     let old = cluster.leader();
     let others = cluster.ids_without(old);
     let mut client = cluster.client(old);
@@ -47,7 +47,7 @@ fn a_deposed_leader_serves_stale_reads_only_on_request() {
     );
     expect(&mut client, "GET k", "CLUSTERDOWN");
     expect(&mut client, "CLUSTER SLOTS", "CLUSTERDOWN");
-    expect(&mut client, "READONLY", "OK");
+    expect(&mut client, "READ stale", "OK");
     expect(&mut client, "GET k", "old");
 }
 
@@ -64,6 +64,7 @@ fn permissions_apply_to_discovery_listings_and_monitor() {
         format!("[[auth.users]]\nname = '{name}'\npassword_hash = '{HASH}'\nkeys = ['{keys}']\ncommands = [{rules}]\n")
     });
     let cluster = Cluster::builder(1)
+        .in_mode("cluster")
         .users(&tables.concat(), "AUTH ops secret")
         .start();
     let [mut app, mut watcher] = ["app", "watcher"].map(|name| {

@@ -26,8 +26,8 @@ const MARK: &str = "@@ next @@";
 /// Programs that may not be installed.
 const OPTIONAL_TOOLS: [&str; 3] = ["nc", "telnet", "redis-cli"];
 
-/// The client ports that the manual gives its first three nodes.
-const PORTS: [&str; 3] = ["7238", "7248", "7258"];
+/// The client ports that the manual gives its first three nodes, and its proxy.
+const PORTS: [&str; 4] = ["7238", "7248", "7258", "7237"];
 
 /// Where the blocks of one page are played.
 pub struct Shell {

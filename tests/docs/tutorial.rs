@@ -32,7 +32,7 @@ struct Dev {
 impl Dev {
     fn start(shell: &Shell, command: &str, base_port: u16) -> Dev {
         let output = NamedTempFile::new().unwrap();
-        let script = format!("exec {command} --base-port {base_port}");
+        let script = format!("exec {} --base-port {base_port}", shell.here(command));
         let process = KillOnDrop(shell.spawn(&script, output.reopen().unwrap()));
         Dev {
             process,
@@ -82,7 +82,9 @@ fn the_tutorial_works() {
         return skip("RAFTLINE_COMPAT does not name a directory that .ci/run has filled");
     };
     let base_port = free_base_port();
-    let nodes = (0..3).map(|n| SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + n * PORTS_PER_NODE)));
+    // The proxy takes the last port, which no node uses.
+    let offsets = [0, PORTS_PER_NODE, 2 * PORTS_PER_NODE, 3 * PORTS_PER_NODE - 1].into_iter();
+    let nodes = offsets.map(|offset| SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + offset)));
     let shell = Shell::new(nodes.collect(), "demo/node-1/data".into())
         .with_programs(Path::new(&libraries).join("venv/bin"));
     let mut dev: Option<Dev> = None;

@@ -1,18 +1,21 @@
-//! PUBLISH, PUBSUB and CLIENT LIST over the whole cluster, in standalone mode.
+//! PUBLISH, PUBSUB and CLIENT over the whole cluster.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use support::client::{Client, Reply};
 use support::cluster::{Builder, Cluster};
+use support::tools::raftline;
 use support::wait::{SOON, wait_for};
 
 use crate::pubsub::{log_in, subscribe, user, write};
+use crate::users::await_blocked;
 
 /// How long a node waits for another member.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 fn standalone() -> Builder {
-    Cluster::builder(3).steady().set("redis", "mode = \"standalone\"")
+    Cluster::builder(3).steady()
 }
 
 /// Checks the last of the replies to `lines`. It may be wrong only if a member has had time to miss its deadline.
@@ -62,7 +65,7 @@ fn id_of(client: &mut Client) -> i64 {
 }
 
 #[test]
-fn the_id_of_another_nodes_client_matches_nothing_in_the_default_mode() {
+fn tracking_cannot_redirect_to_the_client_of_another_node() {
     let cluster = Cluster::builder(2).start();
     let (mut here, mut there) = (cluster.client(1), cluster.client(2));
     let (own, foreign) = (id_of(&mut here), id_of(&mut there));
@@ -112,8 +115,15 @@ fn counts_cover_all_members_that_respond() {
         &Reply::List([6, 6, 3, 1].map(Reply::Integer).into()),
     );
 
+    // The leader counts from its copy, until it takes the member for failed.
     cluster.stop(absent);
-    expect(&mut client, "PUBLISH news 1", &Reply::Integer(4));
+    let is_ever = |client: &mut Client, count| {
+        wait_for("the count", SOON, || {
+            (client.call("PUBLISH news 1").unwrap() == Reply::Integer(count)).then_some(())
+        });
+    };
+    is_ever(&mut client, 6);
+    is_ever(&mut client, 4);
     cluster.kill_9(absent);
     expect(&mut client, "PUBSUB NUMSUB news", &counts(&[("news", 2)]));
 }
@@ -167,27 +177,100 @@ fn a_listed_id_never_denotes_another_client() {
     });
     let id = ids[0];
     assert_eq!(
-        client.call(&format!("CLIENT KILL ID {id} SKIPME NO")).unwrap(),
-        Reply::Integer(0)
-    );
-    assert_eq!(
-        client.call(&format!("CLIENT UNBLOCK {id}")).unwrap(),
-        Reply::Integer(0)
-    );
-    assert_eq!(
         client
             .call(&format!("CLIENT TRACKING ON REDIRECT {id}"))
             .unwrap()
             .code(),
         Some("ERR")
     );
-    assert_eq!(
-        cluster.call(node, &format!("CLIENT KILL ID {id}")),
-        Reply::Integer(1)
-    );
 
     cluster.kill_9(node);
     cluster.restart(node);
     cluster.answering(node);
     assert!(id_of(&mut cluster.client(node)) > id);
+}
+
+#[test]
+fn a_script_counts_a_subscription_as_soon_as_it_is_confirmed() {
+    let cluster = standalone().proxied().start();
+    connected(&cluster, |id| cluster.client(id));
+    let followers = cluster.ids_without(cluster.leader());
+    let (mut subscriber, mut publisher) = (cluster.client(followers[0]), cluster.client(followers[1]));
+    for _ in 0..50 {
+        for (change, count) in [("SUBSCRIBE", 1), ("UNSUBSCRIBE", 0)] {
+            let start = Instant::now();
+            subscriber
+                .send(&format!("{change} other\n{change} news"))
+                .unwrap();
+            // The last message precedes the confirmations of UNSUBSCRIBE.
+            (count..3).for_each(|_| drop(subscriber.receive().unwrap()));
+            let is_timely = start.elapsed() < TIMEOUT;
+            let reply = publisher
+                .call("EVAL \"return redis.call('PUBLISH', 'news', 1)\" 0")
+                .unwrap();
+            assert!(
+                reply == Reply::Integer(count) || !is_timely,
+                "{change}: {reply:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn kill_and_unblock_cover_all_members_and_name_one_that_does_not_respond() {
+    for mode in ["standalone", "sentinel", "cluster"] {
+        let mut cluster = standalone().in_mode(mode).start();
+        connected(&cluster, |id| cluster.client(id));
+        cluster.make_leader(1);
+        let mut operator = cluster.client(1);
+        write(&mut operator, "ACL SETUSER app on >secret ~* +@all");
+        cluster.whole();
+        let connect = |cluster: &Cluster, id| log_in(cluster.client(id), "app");
+        let mut clients = [1, 2, 3].map(|id| connect(&cluster, id));
+        let id = id_of(&mut clients[1]);
+        clients[1].send("BLPOP jobs 0").unwrap();
+        await_blocked(&mut cluster.client(2), 1);
+        assert_eq!(
+            operator.call(&format!("CLIENT UNBLOCK {id} ERROR")).unwrap(),
+            Reply::Integer(1)
+        );
+        assert_eq!(clients[1].receive().unwrap().code(), Some("UNBLOCKED"));
+        assert_eq!(operator.call("CLIENT KILL USER app").unwrap(), Reply::Integer(3));
+        assert!(
+            clients.iter_mut().all(|client| client.receive().is_err()),
+            "{mode}"
+        );
+
+        cluster.kill_9(3);
+        let [mut first, mut second] = [2, 2].map(|id| connect(&cluster, id));
+        let id = id_of(&mut first);
+        assert_eq!(
+            operator.call(&format!("CLIENT KILL ID {id}")).unwrap(),
+            Reply::Integer(1)
+        );
+        let reply = operator.call("CLIENT KILL USER app").unwrap();
+        assert_eq!(reply.code(), Some("UNKNOWNRESULT"));
+        assert!(format!("{reply:?}").contains("node 3"), "{reply:?}");
+        assert!(first.receive().is_err() && second.receive().is_err());
+    }
+}
+
+#[test]
+fn the_cli_goes_to_the_leader_if_it_has_several_addresses() {
+    let cluster = standalone().start();
+    cluster.make_leader(3);
+    cluster.whole();
+    for (ids, expected) in [(&[1, 2, 3][..], 3), (&[1, 2], 1), (&[2], 2)] {
+        let addresses = Vec::from_iter(ids.iter().map(|id| cluster.client_address(*id).to_string()));
+        let mut command = Command::new(raftline());
+        let output = command
+            .args(["cli", "--addr", &addresses.join(","), "INFO", "raft"])
+            .output()
+            .unwrap();
+        let page = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            page.contains(&format!("raft_node:{expected}")),
+            "{ids:?}: {output:?}"
+        );
+    }
 }

@@ -1,6 +1,5 @@
 //! A node that cannot serve closes the connections of Redis libraries, so that they find another one.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, TcpStream};
 
@@ -51,7 +50,7 @@ fn an_isolated_leader_closes_the_connections_that_it_rejects() {
     cluster.proxy().set_cut(old, cluster.ids_without(old), true);
     await_close(&mut writer, "SET k 2");
     await_close(&mut reader, "EXISTS k");
-    assert_eq!(call(&mut stale, "READONLY").unwrap(), Reply::ok());
+    assert_eq!(call(&mut stale, "READ stale").unwrap(), Reply::ok());
     assert_eq!(call(&mut stale, "EXISTS k").unwrap(), Reply::Integer(1));
 }
 
@@ -90,50 +89,6 @@ fn a_removed_node_closes_the_connections_that_it_rejects() {
     change(&cluster, old, &format!("RAFT REMOVE {old}"));
     await_close(&mut writer, "SET k 2");
     assert_eq!(call(&mut idle, "PING").unwrap(), Reply::text("PONG"));
-}
-
-/// A connection of StackExchange.Redis, which has begun its handshake and then sent these requests.
-fn stack_exchange(cluster: &Cluster, node: u64, requests: &[&str]) -> Client {
-    let mut client = cluster.client(node);
-    let handshake = ["CLIENT SETINFO lib-name SE.Redis", "EXISTS __Booksleeve_TieBreak"];
-    for request in handshake.iter().chain(requests) {
-        assert_eq!(call(&mut client, request).unwrap().code(), None, "{request}");
-    }
-    client
-}
-
-/// That library checks the node that it uses only when one of its connections closes.
-#[test]
-fn stackexchange_redis_loses_a_spare_connection_when_any_node_freezes() {
-    for is_leader in [true, false] {
-        let mut cluster = Cluster::start(3);
-        cluster.whole();
-        let frozen = if is_leader {
-            cluster.leader()
-        } else {
-            cluster.follower()
-        };
-        let others = cluster.ids_without(frozen);
-        let mut spares = BTreeMap::from_iter(
-            others
-                .iter()
-                .map(|id| (*id, stack_exchange(&cluster, *id, &["PING"]))),
-        );
-        let mut kept = Vec::new();
-        for id in others.iter().copied() {
-            kept.push(stack_exchange(&cluster, id, &["SET k 1"]));
-            kept.push(stack_exchange(&cluster, id, &["WATCH k", "PING"]));
-            let mut other = library(&cluster, id);
-            call(&mut other, "PING").unwrap();
-            kept.push(other);
-        }
-        cluster.stop(frozen);
-        let spare = spares.get_mut(&cluster.leader_among(&others)).unwrap();
-        assert_eq!(spare.receive().unwrap_err().kind(), ErrorKind::UnexpectedEof);
-        for client in &mut kept {
-            assert_eq!(call(client, "PING").unwrap(), Reply::text("PONG"));
-        }
-    }
 }
 
 #[test]

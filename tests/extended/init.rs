@@ -188,10 +188,10 @@ fn later_bundles_keep_the_modes_and_the_delivery() {
     );
     it.sh(
         0,
-        "raftline init --dir prod --redis-mode standalone --delivery at-least-once --read-mode lease \
+        "raftline init --dir prod --redis-mode sentinel --delivery at-least-once --read-mode lease \
          --cache-databases 1,2 $N1",
     );
-    it.sh(2, "raftline init --dir prod --redis-mode auto --add $N2");
+    it.sh(2, "raftline init --dir prod --redis-mode cluster --add $N2");
     it.sh(2, "raftline init --dir prod --read-mode quorum --add $N2");
     it.sh(
         1,
@@ -211,7 +211,7 @@ fn later_bundles_keep_the_modes_and_the_delivery() {
     it.start(1);
     it.wait_for(&format!("{CLI} CONFIG GET delivery"), "at-least-once");
     it.wait_for(&format!("{CLI} CONFIG GET cache-databases"), "1 2");
-    it.wait_for(&format!("{CLI} CLUSTER INFO"), "cluster support disabled");
+    it.wait_for(&format!("{CLI} SENTINEL MASTERS"), "num-slaves");
 }
 
 #[test]

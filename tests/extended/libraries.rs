@@ -249,7 +249,7 @@ fn redis_monitoring_tools_see_no_error() {
         }
         assert_eq!(client.call("*1\r\n$4\r\nPING\r").unwrap(), Reply::text("PONG"));
         assert_eq!(client.call("PING\r").unwrap(), Reply::text("PONG"));
-        assert_eq!(role(&mut client) == "role:master", node == cluster.leader());
+        assert_eq!(role(&mut client), "role:master");
     }
 }
 
@@ -301,15 +301,14 @@ fn the_redis_exporter_scrapes_every_node() {
         let metrics = wait_for("what the exporter tells", SOON, || {
             http(host.address(0), "/metrics").filter(|metrics| metrics.contains("redis_up 1"))
         });
-        let role = if node == leader { "master" } else { "slave" };
         for expected in [
-            "redis_exporter_last_scrape_error{err=\"\"} 0".into(),
-            "redis_key_size{db=\"db0\",key=\"app:2\"} 3".into(),
-            "redis_db_keys{db=\"db0\"} 2".into(),
-            "redis_config_maxclients 10000".into(),
-            format!("role=\"{role}\""),
+            "redis_exporter_last_scrape_error{err=\"\"} 0",
+            "redis_key_size{db=\"db0\",key=\"app:2\"} 3",
+            "redis_db_keys{db=\"db0\"} 2",
+            "redis_config_maxclients 10000",
+            "role=\"master\"",
         ] {
-            assert!(metrics.contains(&expected), "node {node}, {expected}: {metrics}");
+            assert!(metrics.contains(expected), "node {node}, {expected}: {metrics}");
         }
     }
 }
@@ -317,7 +316,7 @@ fn the_redis_exporter_scrapes_every_node() {
 /// The real HAProxy with the checks that people have for Redis: it finds the leader, also the next one.
 #[test]
 fn haproxy_finds_the_leader() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::builder(3).in_mode("sentinel").start();
     let host = Host::reserve();
     let servers: String = cluster
         .ids()

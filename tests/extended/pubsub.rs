@@ -71,7 +71,7 @@ fn all_nodes_deliver_one_order_and_a_restart_replays_nothing() {
 
 #[test]
 fn notifications_survive_a_failover_and_isolation_ends_them() {
-    let mut cluster = Cluster::builder(3).like_the_manual().start();
+    let mut cluster = Cluster::builder(3).like_the_manual().in_mode("sentinel").start();
     write(&mut cluster.client(1), "CONFIG SET notify-keyspace-events Ex");
     let (leader, follower) = (cluster.leader(), cluster.follower());
     assert_eq!(cluster.call(follower, "RAFT SNAPSHOT").code(), None);
@@ -283,8 +283,8 @@ fn await_counts(cluster: &Cluster, command: &str, expected: &[(u64, i64)]) {
 }
 
 #[test]
-fn a_script_counts_the_subscribers_of_its_callers_node() {
-    let mut cluster = Cluster::builder(3).steady().start();
+fn in_cluster_mode_a_script_counts_the_subscribers_of_its_callers_node() {
+    let mut cluster = Cluster::builder(3).steady().in_mode("cluster").start();
     cluster.await_level(FeatureLevel::LATEST.0);
     cluster.make_leader(1);
     let _leaders = subscribe(cluster.client(1), "SUBSCRIBE news");
@@ -311,11 +311,8 @@ fn a_script_counts_the_subscribers_of_its_callers_node() {
 }
 
 #[test]
-fn in_standalone_mode_a_script_counts_the_subscribers_of_all_running_nodes() {
-    let mut cluster = Cluster::builder(3)
-        .steady()
-        .set("redis", "mode = 'standalone'")
-        .start();
+fn a_script_counts_the_subscribers_of_all_running_nodes() {
+    let mut cluster = Cluster::builder(3).steady().start();
     cluster.await_level(FeatureLevel::LATEST.0);
     cluster.make_leader(1);
     let _subscribers = [1, 2, 2, 3].map(|id| subscribe(cluster.client(id), "SUBSCRIBE news"));

@@ -29,6 +29,7 @@ use crate::access::{assert_excluded_without_secret, with_secret};
 use crate::backup::tool;
 use crate::history::{back_up_until, wait_for_history};
 use crate::local_reads::{read_until, with_leases};
+use crate::pubsub::subscribe;
 use crate::terminal_client::TerminalClient;
 
 struct Release {
@@ -95,7 +96,9 @@ mod with_binary {
         a_leader_keeps_its_lease_reads_during_an_upgrade,
         a_log_rebuilt_during_a_rollback_is_not_mistaken_for_a_truncated_one,
         a_node_serves_nobody_below_the_floor_and_raises_the_level_when_it_leads,
-        both_releases_found_a_cluster_under_either_leader
+        both_releases_found_a_cluster_under_either_leader,
+        an_upgraded_node_asks_for_the_mode_and_stays_ready,
+        a_rolling_upgrade_under_load_passes_in_the_other_modes
     );
 }
 
@@ -112,6 +115,41 @@ fn members_with_a_secret_upgrade_under_load_and_then_require_it(old: PathBuf) {
         assert_level_rises(cluster);
     });
     assert_excluded_without_secret(&mut cluster);
+}
+
+fn an_upgraded_node_asks_for_the_mode_and_stays_ready(old: PathBuf) {
+    let mut cluster = Cluster::builder(3).program(&old).set("redis", "# unset").start();
+    cluster.whole();
+    replace(&mut cluster, 1, &raftline());
+    wait_for_page(&cluster, 1, "PROBLEM: redis.mode is not set here");
+    assert!(!cluster.page(1).contains("not ready"));
+    // The leader of 0.1.7 does not count for its followers, and its members cannot kill for others.
+    cluster.make_leader(2);
+    let _subscribers = [1, 2, 3].map(|id| subscribe(cluster.client(id), "SUBSCRIBE news"));
+    assert_eq!(cluster.call(1, "PUBLISH news 1"), Reply::Integer(3));
+    assert_eq!(
+        cluster.call(1, "CLIENT KILL TYPE pubsub").code(),
+        Some("UNKNOWNRESULT")
+    );
+    cluster.reconfigure(1, "# unset", "mode = 'standalone'");
+    replace(&mut cluster, 1, &raftline());
+    wait_for_page(&cluster, 1, "WARNING: redis.mode differs");
+    wait_for_page(&cluster, 1, "all is well");
+}
+
+fn a_rolling_upgrade_under_load_passes_in_the_other_modes(old: PathBuf) {
+    for mode in ["sentinel", "cluster"] {
+        let mut cluster = Cluster::builder(3).program(&old).in_mode(mode).start();
+        cluster.whole();
+        under_load(&mut cluster, |cluster, progress| {
+            for id in cluster.ids() {
+                replace(cluster, id, &raftline());
+                wait_for_page(cluster, id, "all is well");
+                progress();
+            }
+            assert_level_rises(cluster);
+        });
+    }
 }
 
 impl Release {

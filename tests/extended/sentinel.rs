@@ -1,4 +1,4 @@
-//! What Sentinel clients get: `redis.mode = "sentinel"`, and the announcements of every mode.
+//! What Sentinel clients get: `redis.mode = "sentinel"`.
 
 use std::io::ErrorKind;
 use std::process::Command;
@@ -22,7 +22,7 @@ const CLOSED: &str = "";
 
 /// Node 1 leads.
 fn start(builder: Builder, mode: &str) -> Cluster {
-    let cluster = builder.set("redis", &format!("mode = {mode:?}")).start();
+    let cluster = builder.in_mode(mode).start();
     cluster.await_level(FeatureLevel::LATEST.0);
     cluster.make_leader(1);
     cluster.whole();
@@ -192,7 +192,7 @@ fn an_isolated_node_holds_no_client_but_admits_operators() {
 
 #[test]
 fn subscribers_hear_of_failed_members_and_of_the_new_replica() {
-    let mut cluster = start(Cluster::builder(3).steady(), "auto");
+    let mut cluster = start(Cluster::builder(3).steady(), "sentinel");
     let app = "ACL SETUSER app on >secret +@all resetchannels &news";
     assert_eq!(cluster.call(2, app), Reply::ok());
     let mut subscriber = listen(log_in(cluster.client(2), "app"));
@@ -229,14 +229,15 @@ fn subscribers_hear_of_failed_members_and_of_the_new_replica() {
 
 #[test]
 fn a_plain_primary_announces_no_member() {
-    for mode in ["auto", "standalone"] {
+    for mode in ["sentinel", "standalone"] {
         let mut cluster = start(Cluster::builder(3).steady(), mode);
         let proxy = Sidecar::start(&cluster.addresses(), &[]).ready();
         let client = match mode {
-            "auto" => proxy.client(),
+            "sentinel" => proxy.client(),
             _ => cluster.client(1),
         };
         let mut subscriber = subscribe(client, "PSUBSCRIBE *");
+        cluster.make_leader(2);
         cluster.kill_9(3);
         wait_for("a silent member", SOON, || {
             cluster.page(1).contains("PROBLEM").then_some(())

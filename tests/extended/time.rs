@@ -72,7 +72,7 @@ fn every_replica_that_wait_counts_has_the_write() {
     let followers = cluster.ids_without(cluster.leader());
     let mut readers: Vec<_> = followers.iter().map(|id| cluster.client(*id)).collect();
     for reader in &mut readers {
-        assert_eq!(reader.call("READONLY").unwrap(), Reply::ok());
+        assert_eq!(reader.call("READ stale").unwrap(), Reply::ok());
     }
     for mut writer in cluster.ids().into_iter().map(|id| cluster.client(id)) {
         for n in 0..20 {

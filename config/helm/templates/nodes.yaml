@@ -14,9 +14,6 @@
 {{- if and .Values.stopDelaySeconds (gt (int .Values.replicas) 1) }}
   {{- $_ := set $env "RAFTLINE_NODE__STOP_DELAY" (print .Values.stopDelaySeconds "s") }}
 {{- end }}
-{{- if and $isSharded (kindIs "slice" .Values.clusterUsers) }}
-  {{- $_ := set $env "RAFTLINE_SHARD__CLUSTER_USERS" (join "," .Values.clusterUsers) }}
-{{- end }}
 {{- with .Values.redisMode }}
   {{- $_ := set $env "RAFTLINE_REDIS__MODE" . }}
 {{- end }}

@@ -21,8 +21,8 @@ pub(super) fn ask(node: &Node, query: &Query, only: Option<NodeId>) -> Option<As
     submitted.ok().map(|()| Asked(inbox))
 }
 
-/// Waits for the members that respond in time.
-pub(super) async fn responses(asked: Option<Asked>) -> Result<Vec<(NodeId, Bytes)>, Error> {
+/// Waits for the members. The response is empty if one does not respond in time, or does not know the request.
+pub(super) async fn all_responses(asked: Option<Asked>) -> Result<Vec<(NodeId, Bytes)>, Error> {
     let answer = match asked {
         Some(Asked(mut inbox)) => inbox.recv().await,
         None => None,
@@ -30,6 +30,7 @@ pub(super) async fn responses(asked: Option<Asked>) -> Result<Vec<(NodeId, Bytes
     let response = |pair: Reply| match pair {
         Reply::List(pair) => match pair.as_slice() {
             [Reply::Integer(id), Reply::Value(bytes)] => Some((NodeId(id.cast_unsigned()), bytes.clone())),
+            [Reply::Integer(id), _] => Some((NodeId(id.cast_unsigned()), Bytes::new())),
             _ => None,
         },
         _ => None,
@@ -41,6 +42,14 @@ pub(super) async fn responses(asked: Option<Asked>) -> Result<Vec<(NodeId, Bytes
             Code::Busy,
             "the node is overloaded or shutting down, and could not ask the other members; try again later",
         )),
+    }
+}
+
+/// Like [`all_responses`], but a node that is loading, and knows no members yet, has none.
+pub(super) async fn responses(asked: Option<Asked>) -> Result<Vec<(NodeId, Bytes)>, Error> {
+    match all_responses(asked).await {
+        Err(error) if error.code == Code::Loading => Ok(Vec::new()),
+        result => result,
     }
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::base::limits::CHANNEL_MAX_BYTES;
+use crate::client::commands::administration::Filter;
 use crate::kv::{Reply, decode_reply, encode_reply};
 use crate::node::TopicKind;
 
@@ -17,7 +18,10 @@ const RECEIVERS: i64 = 1;
 const SUBSCRIBERS: i64 = 2;
 const TOPICS: i64 = 3;
 const CLIENTS: i64 = 4;
-const SIBLING: i64 = 5;
+// 0.1.7 uses 5 for another request.
+const ALL_RECEIVERS: i64 = 6;
+const KILL: i64 = 7;
+const UNBLOCK: i64 = 8;
 
 pub(crate) type Topic = (TopicKind, Bytes);
 
@@ -29,8 +33,13 @@ pub(super) enum Query {
     Subscribers(Vec<Topic>),
     /// The items from a cursor on; the first cursor is empty. The response is a [`Page`].
     List(Listing, Bytes),
-    /// Whether a client on this host is just connecting with this library. The response has one number, 0 or 1.
-    Sibling { host: Bytes, library: Bytes },
+    /// For the leader: like `Receivers`, on all members but the caller. It has no response if that takes long, or if
+    /// the leader lacks some subscriptions.
+    AllReceivers(Vec<Topic>),
+    /// The response has the number of clients that were disconnected.
+    Kill(Filter),
+    /// The response has one number, 0 or 1.
+    Unblock { client: u64, with_error: bool },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,9 +96,14 @@ impl Query {
                 let wanted = is_subscriber.map_or(Reply::Nil, |wanted| Reply::Integer(wanted.into()));
                 (CLIENTS, vec![wanted])
             }
-            Query::Sibling { host, library } => (
-                SIBLING,
-                vec![Reply::Value(host.clone()), Reply::Value(library.clone())],
+            Query::AllReceivers(all) => (ALL_RECEIVERS, topics(all)),
+            Query::Kill(filter) => (KILL, filter_fields(filter)),
+            Query::Unblock { client, with_error } => (
+                UNBLOCK,
+                vec![
+                    Reply::Integer(client.cast_signed()),
+                    Reply::Integer((*with_error).into()),
+                ],
             ),
         };
         if let Query::List(_, cursor) = self {
@@ -121,13 +135,54 @@ impl Query {
                 };
                 Some(Query::List(Listing::Clients { is_subscriber }, cursor.clone()))
             }
-            [Reply::Integer(SIBLING), Reply::Value(host), Reply::Value(library)] => Some(Query::Sibling {
-                host: host.clone(),
-                library: library.clone(),
+            [Reply::Integer(ALL_RECEIVERS), all @ ..] => topics(all).map(Query::AllReceivers),
+            [Reply::Integer(KILL), fields @ ..] => filter_of(fields).map(Query::Kill),
+            [
+                Reply::Integer(UNBLOCK),
+                Reply::Integer(client),
+                Reply::Integer(with_error),
+            ] => Some(Query::Unblock {
+                client: client.cast_unsigned(),
+                with_error: *with_error != 0,
             }),
             _ => None,
         }
     }
+}
+
+/// The conditions of CLIENT KILL, which has at most one ID. A condition that is not set is nil.
+fn filter_fields(filter: &Filter) -> Vec<Reply> {
+    let id = filter.ids.as_ref().and_then(|ids| ids.first().copied());
+    let numbers = [id, filter.age_min_s, filter.is_subscriber.map(u64::from)];
+    let numbers =
+        numbers.map(|number| number.map_or(Reply::Nil, |number| Reply::Integer(number.cast_signed())));
+    let texts = [&filter.address, &filter.local_address, &filter.user];
+    let texts = texts.map(|text| text.clone().map_or(Reply::Nil, |text| Reply::Value(text.into())));
+    numbers.into_iter().chain(texts).collect()
+}
+
+/// A malformed condition must not count as one that is not set, which would match every client.
+fn filter_of(fields: &[Reply]) -> Option<Filter> {
+    let number = |field: &Reply| match field {
+        Reply::Integer(number) => Some(Some(number.cast_unsigned())),
+        field => (*field == Reply::Nil).then_some(None),
+    };
+    let text = |field: &Reply| match field {
+        Reply::Value(text) => Some(Some(String::from_utf8_lossy(text).into_owned())),
+        field => (*field == Reply::Nil).then_some(None),
+    };
+    let [id, age, is_subscriber, address, local_address, user] = fields else {
+        return None;
+    };
+    Some(Filter {
+        ids: number(id)?.map(|id| [id].into()),
+        age_min_s: number(age)?,
+        is_subscriber: number(is_subscriber)?.map(|wanted| wanted != 0),
+        address: text(address)?,
+        local_address: text(local_address)?,
+        user: text(user)?,
+        ..Filter::default()
+    })
 }
 
 impl Page {
@@ -180,15 +235,26 @@ mod tests {
         let clients = |is_subscriber| Query::List(Listing::Clients { is_subscriber }, "7".into());
         for query in [
             Query::Receivers(topics.clone()),
+            Query::AllReceivers(topics.clone()),
             Query::Subscribers(topics),
             Query::List(Listing::Topics(TopicKind::Pattern, "a".into()), "ab".into()),
             clients(None),
             clients(Some(false)),
             clients(Some(true)),
-            Query::Sibling {
-                host: "::1".into(),
-                library: "rueidis".into(),
+            Query::Unblock {
+                client: 7,
+                with_error: true,
             },
+            Query::Kill(Filter::default()),
+            Query::Kill(Filter {
+                ids: Some([7].into()),
+                address: Some("a:1".into()),
+                local_address: Some("b:2".into()),
+                age_min_s: Some(0),
+                user: Some(String::new()),
+                is_subscriber: Some(false),
+                ..Filter::default()
+            }),
         ] {
             let bytes = query.encode();
             assert!((0..bytes.len()).all(|len| Query::decode(&bytes.slice(..len)).is_none()));

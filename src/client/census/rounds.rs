@@ -1,16 +1,21 @@
-//! The receivers of PUBLISH on the other members.
+//! The receivers of PUBLISH on the other members, if this node cannot count them from its own copy.
 //!
-//! The messages that a connection submits together share one request, which leaves before they do. The members
-//! therefore count while the messages are being committed, and before a subscriber can react to one by leaving.
+//! A follower asks the leader, which has a copy of all subscriptions, so it waits for no more members than the write
+//! does. Each member is asked only while that copy is incomplete, or if its patterns take long to match. That second
+//! request follows the commit.
+//!
+//! The messages that a connection submits together share one request, which leaves before they do. The receivers are
+//! therefore counted while the messages are being committed, and before a subscriber can react to one by leaving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::OnceCell;
 
-use super::ask::{Asked, ask, sums};
-use super::query::{Fill, Query, Topic};
+use super::ask::{Asked, ask, responses, sums};
+use super::query::{Fill, Query, Topic, decode_counts};
 use crate::base::lock;
+use crate::kv::FeatureLevel;
 use crate::node::Node;
 
 /// The channels of one request, and later their counts.
@@ -25,6 +30,7 @@ struct Request {
     channels: BTreeSet<Topic>,
     fill: Fill,
     asked: Option<Asked>,
+    is_for_leader: bool,
 }
 
 /// The rounds that have not started. Only the last takes further channels.
@@ -58,18 +64,41 @@ impl Rounds {
         // If all its messages were rejected, nothing else refers to a round.
         for round in self.0.drain(..).filter(|round| Arc::strong_count(round) > 1) {
             let mut request = lock(&round.request);
-            request.asked = request.send(node);
+            request.send(node);
         }
     }
 }
 
 impl Request {
-    fn send(&self, node: &Node) -> Option<Asked> {
-        ask(
-            node,
-            &Query::Receivers(self.channels.iter().cloned().collect()),
-            None,
-        )
+    fn send(&mut self, node: &Node) {
+        let has_copy = node.published().level() >= Some(FeatureLevel::V9);
+        let leader = node
+            .published()
+            .other_leader()
+            .filter(|_| has_copy)
+            .map(|(id, _)| id);
+        let query = leader.map_or(Query::Receivers as fn(_) -> _, |_| Query::AllReceivers);
+        (self.asked, self.is_for_leader) = (ask(node, &query(self.topics()), leader), leader.is_some());
+    }
+
+    fn topics(&self) -> Vec<Topic> {
+        self.channels.iter().cloned().collect()
+    }
+
+    async fn counts(&mut self, node: &Node) -> Vec<usize> {
+        if self.asked.is_none() {
+            self.send(node);
+        }
+        if self.is_for_leader {
+            let response = responses(self.asked.take()).await.unwrap_or_default().pop();
+            if let Some(counts) = response.and_then(|(_, response)| decode_counts(&response)) {
+                return counts;
+            }
+            self.asked = ask(node, &Query::Receivers(self.topics()), None);
+        }
+        sums(self.asked.take(), self.channels.len())
+            .await
+            .unwrap_or_default()
     }
 }
 
@@ -78,9 +107,12 @@ impl Round {
     pub(crate) async fn receivers(&self, channel: &Topic, node: &Node) -> usize {
         let count = || async {
             let mut request = std::mem::take(&mut *lock(&self.request));
-            let asked = request.asked.take().or_else(|| request.send(node));
-            let sums = sums(asked, request.channels.len()).await.unwrap_or_default();
-            request.channels.into_iter().zip(sums).collect::<BTreeMap<_, _>>()
+            let counts = request.counts(node).await;
+            request
+                .channels
+                .into_iter()
+                .zip(counts)
+                .collect::<BTreeMap<_, _>>()
         };
         let counts = self.counts.get_or_init(count).await;
         counts.get(channel).copied().unwrap_or(0)

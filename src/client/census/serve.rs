@@ -11,22 +11,19 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::control::{kill_here, unblock_here};
 use super::query::{Fill, Listing, Page, Query, Topic, encode_counts};
-use super::siblings::has_sibling;
 use crate::base::platform::unix_time;
 use crate::client::commands::administration::Filter;
 use crate::client::service::{Service, quantum::Quantum};
-use crate::node::{CensusCall, RedisMode, TopicKind};
+use crate::node::{CensusCall, TopicKind};
 use crate::raft::NodeId;
 
-/// A node's client IDs begin at its ID times this.
+/// The size of a range of client IDs.
 const CLIENT_IDS_PER_NODE: u64 = 10_000_000_000_000;
 
 /// The ranges of client IDs below 2^53, which JavaScript holds exactly.
 const EXACT_RANGES: u64 = 900;
-
-/// The highest node ID whose client IDs fit in a RESP integer.
-pub(crate) const STANDALONE_NODE_ID_MAX: u64 = 900_000;
 
 /// The clients that one page examines.
 const PAGE_CLIENTS: usize = 128;
@@ -37,15 +34,9 @@ pub(crate) fn serve_census(
     node: NodeId,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send {
-    // Distinct ranges keep REDIRECT and CLIENT KILL from taking the ID of another node's client for a local one.
-    let range = match service.redis_mode() {
-        RedisMode::Standalone => node.0,
-        _ => node.0 % EXACT_RANGES,
-    };
-    let first = range.saturating_mul(CLIENT_IDS_PER_NODE);
-    // Another node's list may outlive this process, so the time keeps a restart from reusing the IDs in it.
-    let offset = unix_time().as_millis() as u64 % CLIENT_IDS_PER_NODE;
-    service.clients.continue_after(first.saturating_add(offset));
+    service
+        .clients
+        .continue_after(first_client_id(node, unix_time().as_millis() as u64));
     let mut calls = service.node.census_calls();
     async move {
         // Bounded like `calls`: the node counts each call until it is dropped.
@@ -58,6 +49,13 @@ pub(crate) fn serve_census(
                         match count_quickly(&service, &channels, &mut quantum).await {
                             Some(counts) => call.respond(encode_counts(counts)),
                             None => drop(slow_sender.send((call, Query::Receivers(channels)))),
+                        }
+                    }
+                    Some(Query::AllReceivers(channels)) => {
+                        if let Some(counts) =
+                            count_all(&service, call.caller(), &channels, &mut quantum).await
+                        {
+                            call.respond(encode_counts(counts));
                         }
                     }
                     Some(query) => serve(&service, call, &query, &mut quantum).await,
@@ -79,6 +77,33 @@ pub(crate) fn serve_census(
             () = quick => {}
         }
     }
+}
+
+/// Distinct ranges keep REDIRECT and CLIENT KILL from taking the ID of another node's client for a local one. Nodes
+/// with high IDs share a range, and start at scattered points of it. Another node's list may outlive this process, so
+/// the time keeps a restart from reusing the IDs in it.
+fn first_client_id(node: NodeId, unix_ms: u64) -> u64 {
+    let scatter = (node.0 / EXACT_RANGES).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    node.0 % EXACT_RANGES * CLIENT_IDS_PER_NODE + scatter.wrapping_add(unix_ms) % (CLIENT_IDS_PER_NODE / 2)
+}
+
+/// On the leader, the receivers on all members but the caller.
+async fn count_all(
+    service: &Service,
+    caller: NodeId,
+    channels: &[Topic],
+    quantum: &mut Quantum<'_>,
+) -> Option<Vec<usize>> {
+    let (broker, mut counts) = (
+        service.node.broker(),
+        count_quickly(service, channels, quantum).await?,
+    );
+    for (count, (kind, name)) in counts.iter_mut().zip(channels) {
+        *count += quantum
+            .run(|| broker.remote_receivers(Some(caller), name, *kind == TopicKind::Shard))
+            .await?;
+    }
+    Some(counts)
 }
 
 /// The receivers of each channel, unless one of them takes more than one chunk of work.
@@ -124,10 +149,11 @@ pub(super) async fn respond(service: &Service, query: &Query, quantum: &mut Quan
                 counts.push(quantum.run(count).await);
             }
         }
-        Query::Sibling { host, library } => {
-            counts.push(usize::from(
-                quantum.run(|| has_sibling(service, host, library)).await,
-            ));
+        Query::AllReceivers(_) => return Bytes::new(),
+        // No client has the ID 0.
+        Query::Kill(filter) => counts.push(quantum.run(|| kill_here(service, filter, 0)).await),
+        Query::Unblock { client, with_error } => {
+            counts.extend(unblock_here(service, *client, *with_error).await)
         }
         Query::List(listing, cursor) => return quantum.run(|| page(service, listing, cursor).encode()).await,
     }
@@ -148,8 +174,6 @@ fn page(service: &Service, listing: &Listing, cursor: &Bytes) -> Page {
                 page.items.push(name.clone());
             }
         }),
-        // In the other modes, the same IDs denote different clients on each node.
-        Listing::Clients { .. } if service.redis_mode() != RedisMode::Standalone => {}
         Listing::Clients { is_subscriber } => {
             let filter = Filter {
                 is_subscriber: *is_subscriber,

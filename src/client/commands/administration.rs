@@ -18,6 +18,10 @@ pub(crate) enum Administration {
     },
     /// CLIENT KILL with an address, which fails if there is no such client.
     KillClient(String),
+    Unblock {
+        client: u64,
+        with_error: bool,
+    },
     Users(Box<UserQuery>),
     /// RAFT SPLIT USERS: the lines of ACL LIST for the users of the configuration.
     ConfiguredUsers,

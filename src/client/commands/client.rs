@@ -6,7 +6,6 @@ use super::administration::Administration;
 use super::administration::Filter;
 use crate::kv::flag::*;
 use crate::kv::{Aggregation, Error, Fanout, Reply};
-use crate::node::Task;
 
 use super::connection::{client_text, connection};
 use super::tracking::{self, TrackingAction, tracking};
@@ -16,7 +15,7 @@ use super::{
 
 pub(super) const SPEC: CommandSpec = spec("CLIENT", -2, CONNECTION | NO_SCRIPT | LOADING, &[])
     .syntax("ID|INFO|LIST|KILL|GETNAME|SETNAME|SETINFO|REPLY|TRACKING|CACHING|NO-EVICT|NO-TOUCH|HELP")
-    .summary("inspects and manages this node's client connections")
+    .summary("inspects and manages client connections")
     .subcommands(SUBCOMMANDS)
     .otherwise(unsupported);
 
@@ -29,11 +28,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .parser(|_| connection(ConnectionAction::Info)),
     spec("LIST", -2, ADMIN, &[])
         .syntax("[TYPE normal|master|replica|pubsub] [ID id …]")
-        .summary("lists this node's connections, or in standalone mode those of all nodes, one per line")
+        .summary("lists the connections of all members, one per line")
         .parser(list),
     spec("KILL", -3, ADMIN, &[])
         .syntax("address | [ID id] [ADDR address] [LADDR address] [TYPE type] [USER user] [MAXAGE s] [SKIPME YES|NO]")
-        .summary("closes connections; returns the number closed, or +OK if only an address is given")
+        .summary("closes connections on all members; returns the number closed, or +OK if only an address is given")
         .parser(kill),
     subcommand("GETNAME", 2)
         .summary("returns this connection's name")
@@ -113,10 +112,10 @@ fn is_on(args: &Args<'_>) -> Result<bool, Error> {
 }
 
 fn unblock(args: &Args<'_>) -> Result<Action, Error> {
-    let error = match args.len() {
-        3 => None,
-        4 if args.is(3, "TIMEOUT") => None,
-        4 if args.is(3, "ERROR") => Some(Error::custom("UNBLOCKED client unblocked via CLIENT UNBLOCK")),
+    let with_error = match args.len() {
+        3 => false,
+        4 if args.is(3, "TIMEOUT") => false,
+        4 if args.is(3, "ERROR") => true,
         4 => return Err(err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
         _ => {
             return Err(err(
@@ -125,7 +124,7 @@ fn unblock(args: &Args<'_>) -> Result<Action, Error> {
         }
     };
     let client = args.integer(2)?.cast_unsigned();
-    Ok(Action::Operate(Task::Unblock { client, error }))
+    administer(Administration::Unblock { client, with_error })
 }
 
 fn set_info(args: &Args<'_>) -> Result<Action, Error> {

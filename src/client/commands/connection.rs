@@ -39,10 +39,10 @@ pub(super) const SPECS: &[CommandSpec] = &[
             _ => Err(args.syntax(3)),
         }),
     spec("READONLY", 1, CONNECTION | FAST | LOADING, &[])
-        .summary("the same as READ stale: this connection reads this node's local state")
+        .summary("in Cluster mode, lets a follower serve this connection's reads, which stay current")
         .parser(|_| connection(ConnectionAction::ReadOnly)),
     spec("READWRITE", 1, CONNECTION | FAST | LOADING, &[])
-        .summary("resets this connection's read mode to raft.read_mode")
+        .summary("ends READONLY, and resets this connection's read mode to raft.read_mode")
         .parser(|_| connection(ConnectionAction::DefaultReadMode)),
     spec("ASKING", 1, CONNECTION | FAST, &[])
         .summary("returns +OK and has no effect")

@@ -28,6 +28,7 @@ use super::state::{
 use super::{decode, submit};
 use crate::client::service::Service;
 use crate::kv::Error;
+use crate::node::Task;
 
 /// How long to wait for replies after `shutdown`. The node sends them all before it stops.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -252,6 +253,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         self.writer.settle_deliveries(&mut self.cx, false).await;
         reply::return_pops(&mut self.cx);
         reply::discard_messages(&mut self.cx).await;
+        if self.cx.has_unshared_topics {
+            // An idle follower would tell the leader only at the next heartbeat.
+            self.cx.service.node.tell(Task::ShareTopics);
+        }
     }
 }
 

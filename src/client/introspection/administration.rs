@@ -1,13 +1,12 @@
-//! Executes CLIENT, ACL, CONFIG, SLOWLOG, LATENCY and BGSAVE, which concern this process.
+//! Executes ACL, CONFIG, SLOWLOG, LATENCY and BGSAVE, which concern this process.
 
 use super::replicated;
 use crate::client::Service;
-use crate::client::commands::administration::{Administration, Filter, UserQuery};
+use crate::client::commands::administration::{Administration, UserQuery};
 use crate::client::commands::err;
 use crate::client::protocol::reply::{Response, map};
-use crate::client::service::registry::Client;
 use crate::kv::{Error, Reply, View};
-use crate::node::{Outcome, RedisMode};
+use crate::node::Outcome;
 use std::sync::Arc;
 
 /// `outcome` is that of the command's task, if it had one.
@@ -15,7 +14,6 @@ pub(crate) fn execute(
     service: &Arc<Service>,
     command: Administration,
     outcome: Option<Outcome>,
-    client: &Client,
 ) -> Result<Response, Error> {
     let (view, reply) = match outcome {
         Some(Outcome::View(view)) => (Some(view), Reply::Ok),
@@ -23,15 +21,6 @@ pub(crate) fn execute(
         _ => (None, Reply::Ok),
     };
     Ok(match command {
-        Administration::ListClients(filter) => {
-            let clients = service.clients.matching(&filter);
-            Response::Lines(clients.iter().map(|client| client.line()).collect())
-        }
-        Administration::KillClients { mut filter, skip_me } => {
-            filter.skip = skip_me.then_some(client.id);
-            Reply::Integer(kill(service, &filter, client) as i64).into()
-        }
-        Administration::KillClient(address) => kill_at(service, address, client)?.into(),
         Administration::Users(query) => {
             match (view, reply, &*query) {
                 (Some(view), ..) => service.adopt_users(view.applied(), view.users()),
@@ -59,7 +48,11 @@ pub(crate) fn execute(
             Reply::Ok.into()
         }
         Administration::LatencyHistogram(names) => histograms(service, &names).into(),
-        Administration::ChangeUsers(_)
+        Administration::ListClients(_)
+        | Administration::KillClients { .. }
+        | Administration::KillClient(_)
+        | Administration::Unblock { .. }
+        | Administration::ChangeUsers(_)
         | Administration::Save
         | Administration::Shutdown(_)
         | Administration::RotatePeerSecret => {
@@ -80,24 +73,6 @@ fn get_config(service: &Service, patterns: &[Vec<u8>], view: Option<&View>, repl
     match view {
         Some(_) => replicated::list(service, patterns, view),
         None => replicated::finish_get(service, patterns, reply),
-    }
-}
-
-/// Returns the number of matching clients.
-fn kill(service: &Service, filter: &Filter, by: &Client) -> usize {
-    let clients = service.clients.matching(filter);
-    clients.iter().for_each(|client| client.kill(by.id));
-    clients.len()
-}
-
-fn kill_at(service: &Service, address: String, by: &Client) -> Result<Reply, Error> {
-    let filter = Filter {
-        address: Some(address),
-        ..Filter::default()
-    };
-    match kill(service, &filter, by) {
-        0 => Err(err("No such client")),
-        _ => Ok(Reply::Ok),
     }
 }
 
@@ -155,11 +130,5 @@ fn save_in_background(service: &Arc<Service>, rewrites_log: bool) -> Result<Resp
 
 fn slot_loaders(service: &Service) -> Reply {
     let programs = service.clients.slot_loaders.list().into_iter();
-    let programs = programs.filter(|_| !hides_slots(service));
     Reply::List(programs.map(|id| Reply::Integer(id.cast_signed())).collect())
-}
-
-/// Whether requests for the slots fail.
-fn hides_slots(service: &Service) -> bool {
-    service.redis_mode() == RedisMode::Standalone && service.node.shard().is_none()
 }

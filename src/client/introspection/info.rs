@@ -15,7 +15,7 @@ use crate::base::words::printable;
 use crate::client::Service;
 use crate::client::commands::login::IDENTITY;
 use crate::client::protocol::REDIS_VERSION;
-use crate::client::service::persona::{Persona, Trait};
+use crate::client::service::registry::Client;
 
 /// The sections of INFO, in their order: name, title, lines.
 type Section = (&'static str, &'static str, Lines);
@@ -24,7 +24,7 @@ type Section = (&'static str, &'static str, Lines);
 enum Lines {
     Common(fn(&Status, &Service) -> Vec<String>),
     /// They depend on how the node presents itself to the client.
-    Personal(fn(&Status, &Service, Persona) -> Vec<String>),
+    Personal(fn(&Status, &Service, &Client) -> Vec<String>),
     /// They depend on the client's database.
     InDatabase(fn(&Status, &Service, DbIndex) -> Vec<String>),
 }
@@ -41,7 +41,7 @@ const SECTIONS: [Section; 13] = [
     ("commandstats", "Commandstats", Lines::Common(commandstats)),
     ("errorstats", "Errorstats", Lines::Common(errorstats)),
     (STAGES, "Stages", Lines::Common(stages)),
-    ("cluster", "Cluster", Lines::Common(cluster)),
+    ("cluster", "Cluster", Lines::Personal(cluster)),
     ("keyspace", "Keyspace", Lines::Common(keyspace)),
 ];
 
@@ -52,16 +52,10 @@ const NOT_BY_DEFAULT: [&str; 2] = ["commandstats", STAGES];
 const STAGES: &str = "stages";
 
 /// Renders the default sections, all of them, or those requested by lowercase name.
-pub(crate) fn info(
-    requested: &[String],
-    status: &Status,
-    service: &Service,
-    persona: Persona,
-    db: DbIndex,
-) -> Vec<String> {
+pub(crate) fn info(requested: &[String], status: &Status, service: &Service, client: &Client) -> Vec<String> {
     if requested == [IDENTITY] {
         let fields = ["master_replid:", "raft_cluster:", "raft_slots:"];
-        let mut lines = [replication(status, service, persona), raft(status, service)].concat();
+        let mut lines = [replication(status, service, client), raft(status, service)].concat();
         lines.retain(|line| fields.iter().any(|field| line.starts_with(field)));
         return lines;
     }
@@ -75,7 +69,7 @@ pub(crate) fn info(
                 section => section == name,
             })
     };
-    let mut page = Vec::new();
+    let (mut page, db) = (Vec::new(), client.details().db);
     for (name, title, fields) in SECTIONS {
         if is_requested(name) {
             if !page.is_empty() {
@@ -84,7 +78,7 @@ pub(crate) fn info(
             page.push(format!("# {title}"));
             page.extend(match fields {
                 Lines::Common(lines) => lines(status, service),
-                Lines::Personal(lines) => lines(status, service, persona),
+                Lines::Personal(lines) => lines(status, service, client),
                 Lines::InDatabase(lines) => lines(status, service, db),
             });
         }
@@ -97,12 +91,8 @@ pub(crate) fn info_while_loading() -> Vec<String> {
     vec!["# Persistence".into(), "loading:1".into()]
 }
 
-fn server(status: &Status, service: &Service, persona: Persona) -> Vec<String> {
-    let mode = if persona.has(Trait::Sentinel) {
-        "sentinel"
-    } else {
-        service.mode_name()
-    };
+fn server(status: &Status, service: &Service, client: &Client) -> Vec<String> {
+    let mode = service.mode_name(client);
     let uptime = service.uptime().as_secs();
     vec![
         format!("redis_version:{REDIS_VERSION}"),
@@ -133,9 +123,11 @@ fn zeros(names: &str) -> impl Iterator<Item = String> {
     names.split_whitespace().map(|name| format!("{name}:0"))
 }
 
-fn cluster(_: &Status, service: &Service) -> Vec<String> {
-    let is_shard = u8::from(service.node.shard().is_some());
-    vec![format!("cluster_enabled:{is_shard}")]
+fn cluster(_: &Status, service: &Service, client: &Client) -> Vec<String> {
+    vec![format!(
+        "cluster_enabled:{}",
+        u8::from(service.is_cluster_for(client))
+    )]
 }
 
 fn clients(status: &Status, service: &Service) -> Vec<String> {
@@ -382,8 +374,8 @@ fn stats(status: &Status, service: &Service) -> Vec<String> {
     section
 }
 
-fn replication(status: &Status, service: &Service, persona: Persona) -> Vec<String> {
-    let replicas = replicas_shown(status, persona);
+fn replication(status: &Status, service: &Service, client: &Client) -> Vec<String> {
+    let replicas = replicas_shown(status, service, client);
     let mut section = vec![format!(
         "role:{}",
         if replicas.is_some() { "master" } else { "slave" }

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::base::words::counted;
+use crate::base::words::{counted, nonzero};
 use crate::kv::{Error, Reply, integer};
 use crate::node::{Member, MemberProgress, RedisMode, Role, Status};
 use crate::raft::Index;
@@ -17,24 +17,25 @@ use crate::client::commands::discovery::Discovery;
 use crate::client::commands::{Page, err};
 use crate::client::discovery::{self, Layout, Topology};
 use crate::client::protocol::reply::{Response, map, strings, value};
-use crate::client::service::persona::{Persona, Trait};
 use crate::client::service::{Service, registry::Client};
 
 pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &Client) -> Response {
     match page {
-        Page::Info(sections) => {
-            let db = client.details().db;
-            Response::Page(info(sections, status, service, service.persona(client), db))
-        }
+        Page::Info(sections) => Response::Page(info(sections, status, service, client)),
         Page::Status => strings(overview(status, service, client)).into(),
         Page::Json => value(status.to_json()).into(),
         Page::Members => {
             let members = status.members.iter().map(|member| entry(status, member));
             Response::Reply(Reply::List(members.collect()))
         }
-        Page::Role => role(status, service.persona(client)).into(),
+        Page::Role => role(status, service, client).into(),
         Page::Discovery(query) => {
             if let Some(error) = rejection(query, service, client) {
+                if let Some(suppressed) = service.discovery_log.allow() {
+                    // Some libraries hide the error. Others only probe, and go on as plain clients.
+                    let (client, suppressed) = (&client.address, nonzero(suppressed));
+                    tracing::info!(%client, suppressed, reply = %error, "a client has asked for the members");
+                }
                 return error.into();
             }
             let topology = Topology::new(status, &client.local_address);
@@ -48,31 +49,34 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
     }
 }
 
-/// The error for a client from which the members are hidden. It begins with the text of a plain Redis.
+/// The error for a kind of discovery that the mode does not offer. It begins with the text of a plain Redis, on which
+/// libraries match. The tools find the members with CLUSTER in every mode.
 pub(super) fn rejection(query: &Discovery, service: &Service, client: &Client) -> Option<Error> {
-    let (hidden, text) = match query.is_sentinel() {
-        true => (Trait::NoSentinel, "unknown command 'SENTINEL'"),
-        false => (Trait::NoCluster, "This instance has cluster support disabled"),
+    let (needed, text, kind) = match query.is_sentinel() {
+        true => (RedisMode::Sentinel, "unknown command 'SENTINEL'", "Sentinel"),
+        false => (
+            RedisMode::Cluster,
+            "This instance has cluster support disabled",
+            "Cluster",
+        ),
     };
-    let remedy = match service.redis_mode_for(client) {
-        RedisMode::Sentinel | RedisMode::Standalone => "",
-        RedisMode::Auto | RedisMode::Cluster => {
-            " for this library; give it one address or all of them, use its Sentinel mode, or set redis.mode to \
-             \"cluster\""
-        }
-    };
-    service
-        .persona(client)
-        .has(hidden)
-        .then(|| err(format!("{text}{remedy}")))
+    if service.redis_mode_for(client) == needed || !query.is_sentinel() && is_direct_tool(client) {
+        return None;
+    }
+    Some(err(if client.is_linked {
+        format!("{text}; behind the proxy, use a plain client")
+    } else if service.node.shard().is_some() {
+        format!("{text}; a shard serves only Cluster clients")
+    } else {
+        let mode = kind.to_lowercase();
+        format!(
+            "{text}; for {kind} clients, set redis.mode to \"{mode}\", or use a plain client with the proxy"
+        )
+    }))
 }
 
-/// Whether the connection must close instead of getting this page, so that its client turns to another node.
-pub(crate) fn must_disconnect(page: &Page, status: &Status, service: &Service, client: &Client) -> bool {
-    matches!(page, Page::Info(sections) if matches!(&sections[..], [only] if only == "replication"))
-        && status.leader.is_none()
-        && service.persona(client).has(Trait::DropsWhenCutOff)
-        && !Topology::new(status, "").expects_leader()
+fn is_direct_tool(client: &Client) -> bool {
+    !client.is_linked && client.details().is_tool
 }
 
 /// One member of RAFT MEMBERS: id, role, peer address, client address, match index or nothing.
@@ -91,9 +95,9 @@ fn entry(status: &Status, member: &Member) -> Reply {
 }
 
 /// The reply to ROLE, in Redis's format.
-fn role(status: &Status, persona: Persona) -> Reply {
+fn role(status: &Status, service: &Service, client: &Client) -> Reply {
     let offset = Reply::Integer(status.commit.0 as i64);
-    let Some(replicas) = replicas_shown(status, persona) else {
+    let Some(replicas) = replicas_shown(status, service, client) else {
         let (host, port) = leader_address(status);
         let is_known = status.leader.is_some();
         return Reply::List(vec![
@@ -113,11 +117,15 @@ fn role(status: &Status, persona: Persona) -> Reply {
 }
 
 /// The responsive members that this node presents as its replicas, or `None` if it presents itself as a replica.
-pub(super) fn replicas_shown(status: &Status, persona: Persona) -> Option<Vec<(&Member, MemberProgress)>> {
+pub(super) fn replicas_shown<'a>(
+    status: &'a Status,
+    service: &Service,
+    client: &Client,
+) -> Option<Vec<(&'a Member, MemberProgress)>> {
     /// Followers respond to many heartbeats per second.
     const SILENT_MAX_MS: u64 = 2000;
     let others = status.members.iter().filter(|member| member.id != status.node);
-    if persona.has(Trait::Primary) {
+    if service.redis_mode_for(client) == RedisMode::Standalone && !is_direct_tool(client) {
         Some(vec![])
     } else if status.role == Role::Leader {
         let with_progress = others.filter_map(|member| Some((member, member.progress?)));
@@ -126,15 +134,6 @@ pub(super) fn replicas_shown(status: &Status, persona: Persona) -> Option<Vec<(&
                 .filter(|(_, progress)| progress.silent_ms <= SILENT_MAX_MS)
                 .collect(),
         )
-    } else if persona.has(Trait::Master) {
-        // Only the leader knows their progress.
-        let progress = MemberProgress {
-            match_index: status.commit,
-            ..MemberProgress::default()
-        };
-        let silent = &status.versions.silent;
-        let running = others.filter(|member| !silent.contains(&member.id));
-        Some(running.map(|member| (member, progress)).collect())
     } else {
         None
     }

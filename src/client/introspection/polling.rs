@@ -6,7 +6,6 @@ use tokio::time::{sleep, timeout};
 
 use super::pages::{rejection, render, replicas, wait_reply};
 use crate::client::Service;
-use crate::client::census::check_addresses;
 use crate::client::commands::Page;
 use crate::client::commands::discovery::Discovery;
 use crate::client::discovery::Topology;
@@ -26,7 +25,6 @@ pub(crate) async fn settle(
     service: &Service,
     client: &Client,
 ) -> Response {
-    check_addresses(page, &status, service, client).await;
     let (node, limit) = (&service.node, service.options.request_timeout);
     match page {
         Page::Wait {
@@ -54,8 +52,8 @@ pub(crate) async fn settle(
                 Discovery::MyId | Discovery::MyShardId | Discovery::SentinelId
             ) && rejection(query, service, client).is_none() =>
         {
-            let _ = timeout(limit, await_leader(service, query, &mut status)).await;
-            if node.shard().is_some() && !query.is_sentinel() {
+            let _ = timeout(limit, await_leader(service, &mut status)).await;
+            if node.shard().is_some() {
                 let _ = timeout(SHARDS_WAIT.min(limit), await_shards(node)).await;
             }
         }
@@ -72,10 +70,10 @@ async fn current_status(node: &Node) -> Option<Box<Status>> {
     }
 }
 
-async fn await_leader(service: &Service, query: &Discovery, status: &mut Box<Status>) {
+async fn await_leader(service: &Service, status: &mut Box<Status>) {
     let node = &service.node;
     let gives_up = service.redis_mode() == RedisMode::Sentinel;
-    while Topology::new(status, "").expects_leader() || query.is_sentinel() && status.versions.awaits_drain {
+    while Topology::new(status, "").expects_leader() || status.versions.awaits_drain {
         let availability = node.availability();
         if availability.rejects_all() || gives_up && availability.is_out_of_service() {
             // Such a node would not hear of the next leader, so the client should ask another one at once.

@@ -1,15 +1,14 @@
-//! PUBSUB: the subscriptions on this node, or in standalone mode on all, as far as the user may see them.
+//! PUBSUB: the subscriptions on all members, or in Cluster mode on this one, as far as the user may see them.
 
 use crate::client::acl::auth::Access;
 use crate::client::census;
 use crate::client::commands::TopicQuery;
-use crate::client::service::{Service, quantum::Quantum};
+use crate::client::service::{Service, quantum::Quantum, registry::Client};
 use crate::kv::Reply;
-use crate::node::RedisMode;
 
 pub(crate) async fn inspect(
     service: &Service,
-    access: &Access,
+    (client, access): (&Client, &Access),
     query: &TopicQuery,
     quantum: &mut Quantum<'_>,
 ) -> Reply {
@@ -18,7 +17,7 @@ pub(crate) async fn inspect(
             .permissions()
             .is_none_or(|permissions| permissions.may_inspect(name))
     };
-    if service.redis_mode() == RedisMode::Standalone {
+    if service.counts_all_subscribers(client) {
         let reply = census::topics(service, query, is_visible, quantum).await;
         return reply.unwrap_or_else(Reply::Error);
     }

@@ -62,6 +62,7 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
             command,
             Administration::KillClients { .. }
                 | Administration::KillClient(_)
+                | Administration::Unblock { .. }
                 | Administration::ChangeUsers(_)
                 | Administration::ResetDenials
                 | Administration::ConfigSet(_)

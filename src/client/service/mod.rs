@@ -7,13 +7,11 @@ pub(super) mod audit;
 pub(super) mod budget;
 pub(super) mod counters;
 pub(super) mod denials;
-pub(super) mod departures;
 mod handshakes;
 mod history;
 mod monitors;
 pub(super) mod options;
 pub(super) mod pauses;
-pub(super) mod persona;
 pub(super) mod pins;
 pub(super) mod quantum;
 pub(super) mod receipts;
@@ -23,7 +21,6 @@ pub(super) mod saves;
 pub(super) mod settings;
 pub(super) mod sharing;
 pub(super) mod slowlog;
-pub(super) mod spares;
 pub(super) mod stats;
 mod stored_users;
 pub(super) mod traffic;
@@ -47,7 +44,6 @@ use crate::net::LogLimit;
 use crate::node::{Node, RedisMode};
 use counters::Counters;
 use options::Options;
-use persona::Persona;
 
 /// The total size of the large writes that a node has in flight, unless a single one is larger.
 const LARGE_WRITES_MAX_BYTES: u32 = 16 << 20;
@@ -93,8 +89,6 @@ pub struct Service {
     redis_mode: OnceLock<RedisMode>,
     pub(super) cursors: Mutex<scan::Cursors>,
     pub(super) slot_counts: scan::slots::SlotCounts,
-    pub(super) departures: departures::Departures,
-    pub(super) spares: spares::Spares,
     pub(super) pins: Arc<pins::Pins>,
     pub(super) receipts: Arc<receipts::Receipts>,
     /// The tasks that pass the unsent pops of ended connections to the node.
@@ -103,6 +97,7 @@ pub struct Service {
     pub(super) watches: Semaphore,
     pub(super) link_log: LogLimit,
     pub(super) misdirected_log: LogLimit,
+    pub(super) discovery_log: LogLimit,
     pub(super) started: Instant,
     pub(super) pauses: pauses::Pauses,
     /// Replaces the system's random numbers in a simulation.
@@ -125,6 +120,7 @@ impl Service {
             watches: Semaphore::new(options.max_connections.div_ceil(2).min(Semaphore::MAX_PERMITS)),
             link_log: LogLimit::default(),
             misdirected_log: LogLimit::default(),
+            discovery_log: LogLimit::default(),
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes, node.ledger()),
             large_requests: budget::Budget::new(options.buffered_max_bytes / 2, node.ledger()),
@@ -149,8 +145,6 @@ impl Service {
             history: history::HistoryServer::new(),
             cursors: Mutex::default(),
             slot_counts: scan::slots::SlotCounts::default(),
-            departures: departures::Departures::default(),
-            spares: spares::Spares::default(),
             failed_logins: audit::FailedLogins::default(),
             denials: denials::Denials::default(),
             login_timeout: Mutex::default(),
@@ -287,14 +281,16 @@ impl Service {
     }
 
     /// A shard needs Cluster clients.
-    pub(super) fn redis_mode(&self) -> RedisMode {
-        match self.redis_mode.get().copied().unwrap_or_default() {
-            RedisMode::Sentinel | RedisMode::Standalone if self.node.shard().is_some() => RedisMode::Auto,
-            mode => mode,
+    #[inline]
+    pub(crate) fn redis_mode(&self) -> RedisMode {
+        match self.node.shard() {
+            Some(_) => RedisMode::Cluster,
+            None => self.redis_mode.get().copied().unwrap_or_default(),
         }
     }
 
     /// Behind a proxy, the cluster looks like one server.
+    #[inline]
     pub(super) fn redis_mode_for(&self, client: &registry::Client) -> RedisMode {
         if client.is_linked {
             RedisMode::Standalone
@@ -303,16 +299,25 @@ impl Service {
         }
     }
 
-    /// The mode that INFO and HELLO report.
-    pub(super) fn mode_name(&self) -> &'static str {
-        self.node.shard().map_or("standalone", |_| "cluster")
+    /// Whether INFO and HELLO report a member of a Redis Cluster. The tools take that to mean a shard.
+    pub(super) fn is_cluster_for(&self, client: &registry::Client) -> bool {
+        self.node.shard().is_some()
+            || self.redis_mode_for(client) == RedisMode::Cluster && !client.details().is_tool
     }
 
-    /// How this node presents itself to `client`.
-    pub(super) fn persona(&self, client: &registry::Client) -> Persona {
-        let recognized = client.details().persona;
-        let persona = recognized.unwrap_or_else(|| Persona::of_mode(self.redis_mode_for(client)));
-        self.node.shard().map_or(persona, |_| persona.on_shard())
+    /// The mode that INFO and HELLO report.
+    pub(super) fn mode_name(&self, client: &registry::Client) -> &'static str {
+        if self.is_cluster_for(client) {
+            "cluster"
+        } else {
+            "standalone"
+        }
+    }
+
+    /// Whether PUBLISH and PUBSUB cover all members. A Cluster client adds up the replies of the nodes itself.
+    #[inline]
+    pub(super) fn counts_all_subscribers(&self, client: &registry::Client) -> bool {
+        self.redis_mode_for(client) != RedisMode::Cluster
     }
 
     pub(crate) fn failed_logins(&self) -> &audit::FailedLogins {

@@ -1,5 +1,6 @@
 //! The connected clients, for CLIENT LIST and CLIENT KILL.
 
+mod loaders;
 pub(crate) mod programs;
 
 use std::collections::BTreeMap;
@@ -12,14 +13,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures::future::AbortHandle;
 use tokio::time::Instant;
 
+use self::loaders::SlotLoaders;
 use self::programs::program_id;
-use super::persona::Persona;
 use crate::base::{lock, platform::unix_time};
 use crate::client::commands::administration::Filter;
 use crate::client::commands::discovery::Discovery;
 use crate::client::commands::tracking::TrackingOptions;
 use crate::kv::DbIndex;
-use crate::node::{ClusterClients, Invalidations, ReadMode};
+use crate::node::{Invalidations, ReadMode};
 
 /// The IDs of proxies' clients. They follow the ranges in which nodes count, and JavaScript holds them exactly.
 const LINKED_IDS: Range<u64> = 9_000_000_000_000_000..1 << 53;
@@ -29,7 +30,7 @@ const LINKED_IDS: Range<u64> = 9_000_000_000_000_000..1 << 53;
 pub(crate) struct Registry {
     clients: Mutex<Clients>,
     /// The [`programs`] that have loaded the slots from this node.
-    pub(crate) slot_loaders: ClusterClients,
+    pub(crate) slot_loaders: SlotLoaders,
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +55,6 @@ pub(crate) struct Client {
     /// For another client's CLIENT KILL.
     killer: AbortHandle,
     leaving: AtomicBool,
-    leaving_if_idle: AtomicBool,
     evicted: AtomicBool,
     is_redirect_target: AtomicBool,
     details: Mutex<Details>,
@@ -72,11 +72,8 @@ pub(crate) struct Details {
     pub(crate) has_logged_in: bool,
     pub(crate) library_name: String,
     pub(crate) library_version: String,
-    /// From the last rule that matched. A name that matches none leaves it set, because wrappers rename connections.
-    pub(crate) persona: Option<Persona>,
-    /// When that rule matched.
-    pub(crate) recognized_at: Option<Instant>,
-    pub(crate) address_check: AddressCheck,
+    /// Whether it has sent the handshake of raftline's tools.
+    pub(crate) is_tool: bool,
     pub(crate) resp3: bool,
     pub(crate) db: DbIndex,
     pub(crate) mode: ReadMode,
@@ -100,20 +97,6 @@ pub(crate) struct Details {
     pub(crate) tracking: Option<TrackingOptions>,
     /// Whether an invalidation was lost because its target had disconnected.
     pub(crate) is_redirect_broken: bool,
-}
-
-/// The progress of finding out whether a client has several addresses, if its persona depends on that.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum AddressCheck {
-    #[default]
-    Due,
-    Running {
-        /// Whether another member has asked about this connection.
-        is_found: bool,
-    },
-    /// It has several, and takes this node for its master.
-    Chosen,
-    Done,
 }
 
 /// The number of a client's subscriptions of each kind.
@@ -179,7 +162,6 @@ impl Registry {
             since: Instant::now(),
             killer,
             leaving: AtomicBool::new(false),
-            leaving_if_idle: AtomicBool::new(false),
             evicted: AtomicBool::new(false),
             is_redirect_target: AtomicBool::new(false),
             details: Mutex::new(Details {
@@ -203,14 +185,9 @@ impl Registry {
     /// Notes an application that loads the slots. It may close that connection at once.
     pub(crate) fn on_discovery(&self, query: &Discovery, client: &Client) {
         if matches!(query, Discovery::Slots | Discovery::Shards | Discovery::Nodes) {
-            let program = (program_id(&client.line()), unix_time().as_secs());
-            self.slot_loaders.extend([program].into_iter());
+            self.slot_loaders
+                .add(program_id(&client.line()), unix_time().as_secs());
         }
-    }
-
-    /// The ID of the newest client, which may have left.
-    pub(crate) fn last_id(&self) -> u64 {
-        lock(&self.clients).last_id
     }
 
     /// At most `count` clients from the ID `first` on, in order.
@@ -218,13 +195,6 @@ impl Registry {
         let clients = lock(&self.clients);
         let range = clients.by_id.range(first..).take(count);
         range.map(|(_, client)| Arc::clone(client)).collect()
-    }
-
-    /// Whether one of the `count` newest clients matches.
-    pub(crate) fn any_of_newest(&self, count: usize, matches: impl Fn(&Client) -> bool) -> bool {
-        let clients = lock(&self.clients);
-        let mut newest = clients.by_id.range(..=clients.last_id).rev().take(count);
-        newest.any(|(_, client)| matches(client))
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
@@ -249,7 +219,7 @@ impl Registry {
             .count()
     }
 
-    /// Makes the blocked clients check their permissions, and whether they must move to another node.
+    /// Makes the blocked clients check their permissions.
     pub(crate) fn wake_blocked(&self) {
         let clients = lock(&self.clients);
         let blocked = clients
@@ -319,17 +289,6 @@ impl Client {
     pub(crate) fn dismiss(&self) {
         self.leaving.store(true, Ordering::SeqCst);
         self.redirected.signal();
-    }
-
-    /// Ends the connection unless it has requests in flight or buffered, which only its own task knows.
-    pub(crate) fn dismiss_if_idle(&self) {
-        self.leaving_if_idle.store(true, Ordering::SeqCst);
-        self.redirected.signal();
-    }
-
-    /// Whether [`Client::dismiss_if_idle`] was called since the last call of this.
-    pub(crate) fn take_idle_dismissal(&self) -> bool {
-        self.leaving_if_idle.swap(false, Ordering::SeqCst)
     }
 
     /// Ends the connection because its unread replies pin too much memory.

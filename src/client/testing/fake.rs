@@ -1,10 +1,8 @@
 //! A node for tests: a task that owns a `kv::Store` and answers submissions, without Raft, disk or peers.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +18,6 @@ use crate::raft::{Index, NodeId, Term};
 use crate::client::Ends;
 use crate::client::Options;
 use crate::client::Service;
-use crate::client::census::respond_as;
 use crate::client::serve_connection;
 
 /// The time of all entries: 2026-01-01.
@@ -33,8 +30,6 @@ pub(crate) struct Fake {
     pub(crate) shutdown: CancellationToken,
     /// The sizes of the submissions, in their order.
     pub(crate) batches: mpsc::UnboundedReceiver<usize>,
-    /// The member that responds to a census, if any does.
-    pub(crate) peer: Arc<OnceLock<Arc<Service>>>,
 }
 
 impl Fake {
@@ -52,14 +47,12 @@ impl Fake {
             .shared
             .published
             .update_settings(&Store::at_level(FeatureLevel::LATEST));
-        let peer = Arc::new(OnceLock::new());
-        tokio::spawn(drive(queue, seen, delay, adjust, Arc::clone(&peer)));
+        tokio::spawn(drive(queue, seen, delay, adjust));
         let service = Service::new(node, options);
         Fake {
             service,
             shutdown: CancellationToken::new(),
             batches,
-            peer,
         }
     }
 
@@ -99,7 +92,6 @@ async fn drive(
     seen: mpsc::UnboundedSender<usize>,
     delay: Duration,
     adjust: fn(&mut Status),
-    peer: Arc<OnceLock<Arc<Service>>>,
 ) {
     let (mut store, feeds) = (
         Store::at_level(FeatureLevel::LATEST),
@@ -117,7 +109,7 @@ async fn drive(
         let answers = requests.map(|(ticket, task)| Answer {
             ticket,
             at: Some(Stamp::now()).filter(|_| task.is_write()).unwrap_or_default(),
-            outcome: outcome(task, &mut store, &feeds, peer.get()),
+            outcome: outcome(task, &mut store, &feeds),
         });
         let answers: Vec<Answer> = answers.collect();
         queue.shared.published.update_settings(&store);
@@ -132,12 +124,12 @@ async fn drive(
     }
 }
 
-fn outcome(task: Task, store: &mut Store, feeds: &Feeds, peer: Option<&Arc<Service>>) -> Outcome {
+fn outcome(task: Task, store: &mut Store, feeds: &Feeds) -> Outcome {
     match task {
         Task::Write(write) | Task::Script(write, _) => apply(store, feeds, &write),
         Task::Read(read, db, user, _) => serve_read(store, db, &read, &user),
         Task::Confirm(confirmation) => apply(store, feeds, &Write::new((*confirmation).into(), None)),
-        Task::Census(request, _) => census(peer, &request),
+        Task::Census(..) => Outcome::Reply(Reply::List(Vec::new())),
         Task::Inspect(_) | Task::Rescue(_) | Task::SyncTime | Task::Split(_) => Outcome::Reply(Reply::Ok),
         // There are no followers.
         Task::Replication(_) | Task::Applied(_) => Outcome::Reply(Reply::List(vec![Reply::Integer(0); 3])),
@@ -152,6 +144,7 @@ fn outcome(task: Task, store: &mut Store, feeds: &Feeds, peer: Option<&Arc<Servi
         | Task::Return(_)
         | Task::CountReturns
         | Task::LogEnd
+        | Task::ShareTopics
         | Task::Withdraw(_)
         | Task::WasAbsent(_) => Outcome::Reply(Reply::Integer(0)),
         Task::Listing(_, db, _) | Task::Settings(db, _) | Task::View(db, _) => {
@@ -165,12 +158,6 @@ fn outcome(task: Task, store: &mut Store, feeds: &Feeds, peer: Option<&Arc<Servi
         }
         Task::Status => Outcome::Status(Box::new(status(store))),
     }
-}
-
-fn census(peer: Option<&Arc<Service>>, request: &Bytes) -> Outcome {
-    let response = peer.and_then(|peer| respond_as(peer, request).now_or_never());
-    let pair = response.map(|response| Reply::List(vec![Reply::Integer(2), Reply::Value(response)]));
-    Outcome::Reply(Reply::List(pair.into_iter().collect()))
 }
 
 /// Tells the tracker of a request that is about to run.

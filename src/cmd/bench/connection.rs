@@ -50,7 +50,7 @@ impl Connection {
         stream: Socket,
         read_mode: Option<&Request>,
     ) -> anyhow::Result<Connection> {
-        // Without it, a follower in Sentinel mode would take no write.
+        // Without it, a follower in Sentinel or Cluster mode would take no write.
         let handshake = Affinity::request();
         let setup = server.login().into_iter().chain(read_mode).chain([&handshake]);
         stream.tcp().set_nonblocking(true)?;

@@ -153,6 +153,9 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
         is_interactive,
     ))?;
     caller.await_scripts(arguments.timeout.map_or(SCRIPT_TIME, |_| Duration::ZERO));
+    if caller.affinity().slots().is_none() {
+        runtime.block_on(caller.prefer_leader());
+    }
     runtime.block_on(caller.follow_slots());
     let shell = Shell {
         runtime,

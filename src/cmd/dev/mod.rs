@@ -71,8 +71,8 @@ struct Choices {
     /// What happens to a popped job if its reply may not have arrived [default: at-least-once]
     #[arg(long, value_parser = ["at-most-once", "at-least-once"])]
     delivery: Option<String>,
-    /// What kind of Redis the nodes appear to be [default: auto]
-    #[arg(long, value_name = "MODE", value_parser = ["auto", "cluster", "sentinel", "standalone"])]
+    /// What kind of Redis the nodes appear to be [default: standalone]
+    #[arg(long, value_name = "MODE", value_parser = ["standalone", "sentinel", "cluster"])]
     #[arg(conflicts_with = "shards")]
     redis_mode: Option<String>,
     /// The default read mode
@@ -107,7 +107,8 @@ pub(super) fn run(arguments: Arguments) -> Result<(), Failure> {
     let proxy = proxy.transpose()?;
     ports_are_free(&plans)?;
     let directory = Directory::open(arguments.dir, &plans, &arguments.choices)?;
-    runtime.block_on(cluster(&plans, &directory, proxy))
+    let has_sentinels = arguments.choices.redis_mode.as_deref() == Some("sentinel");
+    runtime.block_on(cluster(&plans, &directory, proxy, has_sentinels))
 }
 
 /// Runs a proxy in this process, and returns its port.
@@ -179,7 +180,12 @@ fn ports_are_free(plans: &[Plan]) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn cluster(plans: &[Plan], directory: &Directory, proxy: Option<u16>) -> Result<(), Failure> {
+async fn cluster(
+    plans: &[Plan],
+    directory: &Directory,
+    proxy: Option<u16>,
+    has_sentinels: bool,
+) -> Result<(), Failure> {
     // SIGCHLD means that a node may have exited. The other signals stop the cluster.
     let mut signals = Signals::listen(&[Signal::INT, Signal::TERM, Signal::HUP, Signal::CHILD])?;
     let (sender, calls) = mpsc::channel(Options::default().connections_max);
@@ -191,7 +197,7 @@ async fn cluster(plans: &[Plan], directory: &Directory, proxy: Option<u16>) -> R
         consoles.extend(shard.first().map(|plan| (plan.of_shard(), address)));
     }
     let mut nodes = Nodes::start(plans, directory)?;
-    greet(&nodes, plans, directory, &consoles, proxy);
+    greet(&nodes, plans, directory, &consoles, (proxy, has_sentinels));
     let ran = run_until_signal(&mut nodes, plans, &mut signals, calls).await;
     say(format_args!(
         "{}stopping {}",
@@ -284,7 +290,7 @@ fn greet(
     plans: &[Plan],
     directory: &Directory,
     consoles: &[(String, SocketAddr)],
-    proxy: Option<u16>,
+    (proxy, has_sentinels): (Option<u16>, bool),
 ) {
     say(format_args!("{directory}\n"));
     say(nodes);
@@ -300,7 +306,7 @@ fn greet(
             console.port()
         ));
     }
-    if plans.iter().all(|plan| plan.slots.is_none()) {
+    if has_sentinels {
         say(format_args!(
             "Service name for Sentinel clients: {CLUSTER_NAME}\n"
         ));

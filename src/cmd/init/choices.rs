@@ -10,7 +10,7 @@ use crate::kv::DATABASES_MAX;
 #[group(conflicts_with_all = ["add", "split", "replace", "renew", "forget"])]
 #[serde(deny_unknown_fields)]
 pub(super) struct Choices {
-    /// What kind of Redis the nodes appear to be [default: auto]
+    /// What kind of Redis the nodes appear to be [default: standalone]
     #[arg(long, value_name = "MODE")]
     redis_mode: Option<RedisMode>,
     /// What happens to a popped job if its reply may not have arrived [default: at-least-once]
@@ -33,14 +33,12 @@ pub(super) struct Choices {
 #[derive(Clone, Copy, Debug, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 enum RedisMode {
-    /// Like cluster, except for libraries that would reject a follower
-    Auto,
-    /// A master with replicas, for Sentinel and Cluster clients
-    Cluster,
+    /// Each node is the same plain Redis, for clients with one address or the proxy
+    Standalone,
     /// Only the leader takes writes, for Sentinel clients
     Sentinel,
-    /// Each node is one plain Redis, for programs that have one address
-    Standalone,
+    /// Followers redirect to the leader, for Cluster clients
+    Cluster,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, ValueEnum)]

@@ -27,7 +27,7 @@ const LISTED_MAX: usize = 20;
 /// The connections from one host with the same library and user.
 #[derive(Default)]
 struct Program {
-    /// Both addresses of each. With `redis.mode = "standalone"`, every member lists it.
+    /// Both addresses of each. Every member lists it.
     connections: BTreeSet<String>,
     /// Whether any of them is not known to belong to a Cluster client.
     needs_consent: bool,
@@ -67,6 +67,7 @@ pub(super) async fn report(plan: &mut Plan<'_>) -> bool {
         ));
     }
     if plan.info.slots.is_none() {
+        say("Cluster clients can connect before the split if all nodes have redis.mode = \"cluster\"");
         say(
             "a command, transaction or script with keys of several slots gets CROSSSLOT; SWAPDB and SORT patterns fail",
         );
@@ -94,7 +95,7 @@ fn programs(usages: &[Usage], serves_any_client: bool) -> BTreeMap<String, Progr
         let field = |name| client_field(line, name);
         let command = field("cmd").split('|').next().unwrap_or_default();
         let library = match (field("lib-name"), command) {
-            ("raftline", _) | ("", "NULL" | "raft" | "client" | "info" | "command") => continue,
+            ("", "NULL" | "raft" | "client" | "info" | "command") => continue,
             ("", _) => "a client",
             (name, _) => name,
         };

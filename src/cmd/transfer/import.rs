@@ -23,7 +23,7 @@ use super::redis::Url;
 use super::scan::scan;
 use super::sentinel::SentinelArguments;
 use super::server::{Cluster, Server, Unavailable, significant_skew_ms};
-use super::settings::{Settings, warn_of_mode};
+use super::settings::Settings;
 use super::tally::{Tally, keys};
 use crate::cmd::{DatabaseArgument, Failure, NodeArguments, positive_duration, progress, tell, warn};
 use crate::storage::SnapshotReader;
@@ -190,7 +190,6 @@ impl Source {
             }
             Source::File { .. } => {}
             Source::Redis { masters, .. } => {
-                warn_of_mode(masters, &shards)?;
                 let ours = shards.first_mut().map_or(Ok(None), Server::clock_offset_ms)?;
                 for master in masters {
                     let clocks = ours.zip(master.redis.clock_offset_ms()?);

@@ -175,30 +175,19 @@ impl Settings {
         let (Some(name), [cluster]) = (&self.service, shards) else {
             return Ok(Vec::new());
         };
-        let [master] = cluster.read(request!["SENTINEL", "MASTERS"])?.into_array()?;
+        let masters = cluster.read(request!["SENTINEL", "MASTERS"])?;
+        if masters.code() == Some(b"ERR") {
+            return Ok(vec![format!(
+                "the sentinels of '{name}'; give all nodes redis.mode = \"sentinel\", or give the clients the proxy"
+            )]);
+        }
+        let [master] = masters.into_array()?;
         let own = Fields::new(master)?.take("name").into_bytes()?;
         let own = String::from_utf8_lossy(&own);
         Ok(Vec::from_iter((own != **name).then(|| {
             format!("the master's name '{name}'; Sentinel clients must ask the nodes for '{own}', the cluster's name")
         })))
     }
-}
-
-/// Warns if the source is one plain Redis, and the cluster does not look like one. A program that asks may then look
-/// for its keys under other names. A user who may not ask gets no warning.
-pub(super) fn warn_of_mode(masters: &[Master], shards: &[Cluster]) -> Result<()> {
-    if let ([source], [cluster]) = (masters, shards)
-        && source.sentinel.is_none()
-        && !source.redis.is_clustered
-        // The import's own connection may have given a name to which every mode shows the members.
-        && cluster.connect_again()?.read(request!["CLUSTER", "INFO"])?.code().is_none()
-    {
-        warn(
-            "the source is a plain Redis, but the nodes reply to CLUSTER, so some programs will not find their keys; \
-             unless your clients use Sentinel or Cluster mode, give all nodes redis.mode = \"standalone\"",
-        );
-    }
-    Ok(())
 }
 
 /// `raftline cli` with the import's connection flags, without which a command could reach another cluster.

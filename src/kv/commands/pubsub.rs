@@ -11,7 +11,7 @@ impl<A: Parsed> CommandSpec<A> {
         spec("PUBLISH", 3, WRITE | PUBSUB | FAST, &[])
             .syntax("channel message")
             .summary(
-                "sends the message to all subscribers; counts those on this node, or all in standalone mode",
+                "sends the message to all subscribers; counts all, or in Cluster mode those on this node",
             )
             .parser(|args| publish(args, false)),
         spec("SPUBLISH", 3, WRITE | PUBSUB | FAST, &[Key::Channel.at(1)])

@@ -45,6 +45,10 @@ impl Error {
     /// The text of the `READONLY` for a pinned write.
     pub(crate) const NOT_MASTER: &str =
         "with redis.mode = sentinel, only the leader takes writes; nothing was written";
+
+    pub(crate) fn is_not_master(&self) -> bool {
+        self.code == Code::ReadOnly && self.text == Error::NOT_MASTER
+    }
     // These start the `CLUSTERDOWN` of a node outside its cluster. The tools of all releases match on them.
     pub(crate) const REMOVED: &str = "this node was removed from its cluster";
     pub(crate) const NOT_ADDED: &str = "this node is waiting to be added to a cluster";

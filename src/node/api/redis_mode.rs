@@ -1,23 +1,22 @@
 //! `redis.mode`: the kind of Redis deployment that a node presents to its clients.
+//!
+//! Each mode serves one way to find the data, and rejects the others. A library that leaves a former master resends
+//! what has no reply. So a node that can appear as a replica must not forward that library's writes.
 
-/// The value of `redis.mode`.
+/// The value of `redis.mode`. Members send each other the numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum RedisMode {
-    /// Like `Cluster`, except for the libraries that would draw a wrong conclusion from those replies.
-    #[default]
-    Auto,
-    /// The leader is the master, the other members are its replicas, and CLUSTER and SENTINEL describe them.
-    Cluster,
+    /// CLUSTER describes the members, and the followers redirect commands on keys to the leader.
+    Cluster = 1,
     /// SENTINEL describes the members, and only the leader takes the writes of applications.
-    Sentinel,
-    /// Every node is one plain primary.
-    Standalone,
+    Sentinel = 2,
+    /// Every node is the same plain primary.
+    #[default]
+    Standalone = 3,
 }
 
 impl RedisMode {
-    /// In the order of the variants, whose numbers members send to each other.
-    const ALL: [(RedisMode, &'static str); 4] = [
-        (RedisMode::Auto, "auto"),
+    const ALL: [(RedisMode, &'static str); 3] = [
         (RedisMode::Cluster, "cluster"),
         (RedisMode::Sentinel, "sentinel"),
         (RedisMode::Standalone, "standalone"),
@@ -28,9 +27,9 @@ impl RedisMode {
         found.map(|(mode, _)| *mode)
     }
 
-    /// The name of the variant with this number.
+    /// The name of the mode that a member reports. Only 0.1.7 has another number.
     pub(crate) fn name_of(number: u64) -> &'static str {
         let found = RedisMode::ALL.iter().find(|(mode, _)| *mode as u64 == number);
-        found.map_or("an unknown mode", |(_, name)| name)
+        found.map_or("auto", |(_, name)| name)
     }
 }

@@ -65,8 +65,10 @@ pub(crate) enum Task {
     Rescue(Rescue),
     Split(Box<SplitStep>),
     /// Sends a request to the client layer of one other member, or of all. Replies with a list of an ID and a response
-    /// for each member that responds in time.
+    /// for each. The response is nil unless it arrives in time.
     Census(Bytes, Option<NodeId>),
+    /// Replies once the leader has the present subscriptions of this node, or has failed to take them.
+    ShareTopics,
     /// A consistent view of all keys, for the caller to scan.
     View(DbIndex, ReadMode),
     /// A change feed for the keys with this prefix.
@@ -155,9 +157,9 @@ impl Task {
         }
     }
 
-    /// Applies [`Write::pin`] to a task that can change data.
+    /// Applies [`Write::pin`] to a task that can change data. `pins_readers` includes the waits that only read.
     #[inline(never)]
-    pub(crate) fn pin(&mut self) {
+    pub(crate) fn pin(&mut self, pins_readers: bool) {
         let only_reads = |write: &Write| match write.mutation() {
             Mutation::Transaction { steps, .. } => steps.iter().all(|step| match step {
                 Statement::Read(_) => true,
@@ -169,7 +171,7 @@ impl Task {
             Task::Write(write) if !only_reads(write) => Arc::make_mut(write).pin(),
             Task::Block {
                 command, is_pinned, ..
-            } => *is_pinned = command.consumes().is_some(),
+            } => *is_pinned = pins_readers || command.consumes().is_some(),
             _ => {}
         }
     }
@@ -196,6 +198,7 @@ impl Task {
             | Task::Confirm(_)
             | Task::CountReturns
             | Task::LogEnd
+            | Task::ShareTopics
             | Task::Withdraw(_)
             | Task::WasAbsent(_) => false,
         }

@@ -9,6 +9,7 @@ mod tests;
 mod trust;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -17,7 +18,6 @@ use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::trust::Standing;
-use super::cluster_clients::ClusterClients;
 use crate::base::slot::{SLOTS, SlotRange};
 use crate::base::{counter::Counter, lock};
 use crate::node::snapshot::has_skipped;
@@ -36,7 +36,8 @@ pub(crate) struct Directory {
     pub(in crate::node) outdated: Notify,
     /// Notified when this shard may have another leader.
     pub(crate) leader_changed: Notify,
-    pub(crate) clients: ClusterClients,
+    /// Whether this node leads, or has yet to tell the other shards of its successor.
+    pub(crate) owes_announcement: AtomicBool,
     /// The bytes of polls and their responses, sent and received.
     pub(crate) bytes: Counter,
 }

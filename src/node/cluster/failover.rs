@@ -1,14 +1,15 @@
-//! Tells this node's subscribers about a new leader and about failed members, in the format of Redis Sentinel.
+//! In Sentinel mode, tells this node's subscribers about a new leader and about failed members.
 //!
 //! A library that learns of a new master closes its connections to the old one, and resends what has no reply. So a
 //! leader that hands over reports that it is *draining* until it has answered its clients, and meanwhile no member
-//! names its successor. That helps only if it takes no further writes: when it stops at once, and in Sentinel mode.
+//! names its successor. That helps only if it takes no further writes: when it stops at once, or pins them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::base::address::split_address;
 use crate::kv::Message;
+use crate::node::api::RedisMode;
 use crate::node::context::Context;
 use crate::node::feeds::Broker;
 use crate::raft::{NodeId, Ticks};
@@ -68,15 +69,13 @@ impl FailoverAnnouncer {
         is_popping: bool,
     ) -> bool {
         let was_draining = self.is_draining();
-        // In the other modes, the node forwards writes until it closes its connections.
-        if cx.raft.is_transferring() || !cx.options.pins_writes() {
+        // In standalone mode, the node forwards writes until it closes its connections.
+        if cx.raft.is_transferring() || !cx.pins_writes() {
             self.drain_end = pending.end;
         }
         let has_writes = pending.start < self.drain_end || is_popping;
         let is_busy = match cx.raft.leader() {
-            _ if cx.raft.is_transferring() => {
-                cx.options.pins_writes() || is_stopping && !cx.options.delays_stop
-            }
+            _ if cx.raft.is_transferring() => cx.pins_writes() || is_stopping && !cx.options.delays_stop,
             None => true,
             Some(leader) => has_writes && self.predecessor_of(leader).is_some(),
         };
@@ -133,12 +132,7 @@ impl FailoverAnnouncer {
             self.silent_since.entry(*id).or_insert(cx.now.ticks);
         }
         let is_current = |(id, _): &&(NodeId, String)| cx.raft.leader() == Some(*id);
-        let Some((leader, master)) = self
-            .master
-            .as_ref()
-            .filter(is_current)
-            .filter(|_| !cx.options.is_standalone())
-        else {
+        let Some((leader, master)) = self.master.as_ref().filter(is_current) else {
             return;
         };
         self.announced.retain(|id, _| members.contains_key(id));
@@ -150,10 +144,10 @@ impl FailoverAnnouncer {
             };
             let was_down = self.announced.insert(*id, is_down);
             if was_down.is_none() && id != leader {
-                publish(broker, NEW_REPLICA, instance());
+                publish(cx, broker, NEW_REPLICA, instance());
             }
             if was_down.unwrap_or(false) != is_down {
-                publish(broker, if is_down { DOWN } else { UP }, instance());
+                publish(cx, broker, if is_down { DOWN } else { UP }, instance());
             }
         }
     }
@@ -169,6 +163,7 @@ impl FailoverAnnouncer {
         match self.master.replace((leader, new.clone())) {
             Some((_, old)) => {
                 publish(
+                    cx,
                     broker,
                     SWITCH_MASTER,
                     format!("{} {old} {new}", cx.options.cluster_name),
@@ -193,7 +188,10 @@ fn is_down(cx: &Context, id: NodeId) -> bool {
     id != cx.raft.id() && cx.peers.is_silent(id)
 }
 
-fn publish(broker: &Broker, channel: &'static str, payload: String) {
+fn publish(cx: &Context, broker: &Broker, channel: &'static str, payload: String) {
+    if cx.redis_mode() != RedisMode::Sentinel {
+        return;
+    }
     broker.publish(&[Message {
         channel: channel.into(),
         payload: payload.into(),

@@ -44,7 +44,7 @@ pub(crate) fn common_settings(cx: &Context) -> CommonSettings {
     let settings = &cx.options;
     CommonSettings {
         lease_reads: settings.lease_reads,
-        redis_mode: settings.redis_mode as u32,
+        redis_mode: cx.redis_mode() as u32,
         history_ms: settings.history.unwrap_or(HISTORY_DEFAULT).as_millis() as u64,
         max_resident_bytes: cx.memory.limit().map_or(0, Limit::shown_bytes),
         max_memory_bytes: cx.options.max_memory_bytes,
@@ -69,6 +69,24 @@ pub(crate) fn protection(cx: &Context) -> Protection {
         read_mode: read_mode(cx.options.lease_reads).into(),
         warnings: ROWS.iter().filter_map(|row| difference(row, &members)).collect(),
     }
+}
+
+/// Asks for `redis.mode` while this node has only the default, and a member serves clients that the default rejects.
+/// Those clients would otherwise fail only once the last node is upgraded.
+pub(crate) fn mode_problem(cx: &Context) -> Option<String> {
+    if cx.options.redis_mode.is_some() || cx.store.shard().is_some() {
+        return None;
+    }
+    let mut modes = cx
+        .member_reports()
+        .filter_map(|(id, last)| Some((id, last.report.settings?.redis_mode)));
+    let (id, mode) = modes.find(|(_, mode)| *mode != RedisMode::Standalone as u32)?;
+    Some(format!(
+        "redis.mode is not set here, so this node rejects Sentinel and Cluster clients, but node {id} runs in mode \
+         {}: set redis.mode to \"standalone\", \"sentinel\" or \"cluster\" on all nodes; see \
+         docs/operations/upgrade.md",
+        RedisMode::name_of(mode.into())
+    ))
 }
 
 /// A voter counts while it reports, and can store entries.

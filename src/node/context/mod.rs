@@ -21,6 +21,7 @@ use bytes::Bytes;
 
 use crate::base::slot::SlotRange;
 use crate::kv::{self, EntryEncoder, FeatureLevel, Mutation, OriginTag, Store, TrialBudget, Write};
+use crate::node::api::RedisMode;
 use crate::node::links::Links;
 use crate::node::memory::Usage;
 use crate::raft::{EntryId, Index, NodeId, Payload, Raft, Term, Ticks};
@@ -46,7 +47,7 @@ pub(crate) use reply_rate::ReplyRate;
 /// A node waits at least this long for a leader, however fast elections are.
 const GIVE_UP_MIN_MS: u64 = 1000;
 
-/// Whether a node in Sentinel mode has had no leader for longer than an election.
+/// Whether a node in Sentinel or Cluster mode has had no leader for longer than an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
     Normal,
@@ -137,6 +138,21 @@ impl Context {
         let sequence = self.next_sequence();
         host.call(to, self.raft.term(), sequence, request, deadline)
             .then_some(sequence)
+    }
+
+    /// The mode in effect. A split makes a running cluster a shard, which needs Cluster clients.
+    #[inline]
+    pub(crate) fn redis_mode(&self) -> RedisMode {
+        match self.store.shard() {
+            Some(_) => RedisMode::Cluster,
+            None => self.options.redis_mode.unwrap_or_default(),
+        }
+    }
+
+    /// Whether the writes of applications run only on their own node, while it leads.
+    #[inline]
+    pub(crate) fn pins_writes(&self) -> bool {
+        self.redis_mode() != RedisMode::Standalone
     }
 
     /// Records the term of the entry that is applied next. Returns whether it differs from the previous entry's.

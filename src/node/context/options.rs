@@ -50,8 +50,8 @@ pub struct Options {
     pub(crate) bounds_cache_history: bool,
     /// `storage.history`; `None` is the default.
     pub(crate) history: Option<std::time::Duration>,
-    /// `redis.mode`, as it is in effect.
-    pub(crate) redis_mode: RedisMode,
+    /// `redis.mode`, if the configuration sets or implies it.
+    pub(crate) redis_mode: Option<RedisMode>,
     /// `raft.read_mode` is `lease`.
     pub(crate) lease_reads: bool,
     /// The digest of the `rename-command` directives.
@@ -97,16 +97,6 @@ pub struct Options {
 }
 
 impl Options {
-    /// Whether the writes of applications run only on their own node, while it leads.
-    #[inline]
-    pub(crate) fn pins_writes(&self) -> bool {
-        self.redis_mode == RedisMode::Sentinel
-    }
-
-    pub(crate) fn is_standalone(&self) -> bool {
-        self.redis_mode == RedisMode::Standalone
-    }
-
     /// Sets `shard.slots`.
     pub fn set_slots(&mut self, range: &str) {
         self.slots = SlotRange::parse(range);

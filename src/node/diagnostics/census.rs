@@ -17,8 +17,7 @@ pub(crate) const CENSUS_TIMEOUT_MS: u64 = 500;
 #[derive(Debug)]
 struct Census {
     caller: Local,
-    /// A list of the member's ID and its response, for each member that has responded.
-    responses: Vec<Reply>,
+    responses: BTreeMap<NodeId, Option<Bytes>>,
     calls: usize,
 }
 
@@ -43,13 +42,15 @@ impl Censuses {
         host: &mut impl Host,
     ) {
         let members: Vec<NodeId> = (cx.raft.membership().others(cx.raft.id()))
-            .filter(|id| only.is_none_or(|only| only == *id) && links.is_responsive(cx, *id))
+            .filter(|id| only.is_none_or(|only| only == *id))
             .collect();
         let request = Bytes::from([&[CENSUS][..], request].concat());
         let deadline = cx.now.ticks.after(CENSUS_TIMEOUT_MS);
         let (mut first, mut calls) = (None, 0);
-        for member in members {
-            if let Some(sequence) = cx.call(member, request.clone(), deadline, host) {
+        for &member in &members {
+            if links.is_responsive(cx, member)
+                && let Some(sequence) = cx.call(member, request.clone(), deadline, host)
+            {
                 self.calls
                     .insert(sequence, (*first.get_or_insert(sequence), member));
                 calls += 1;
@@ -57,7 +58,7 @@ impl Censuses {
         }
         let census = Census {
             caller,
-            responses: Vec::new(),
+            responses: members.into_iter().map(|id| (id, None)).collect(),
             calls,
         };
         match first {
@@ -72,9 +73,7 @@ impl Censuses {
             return false;
         };
         if let Some(census) = self.pending.get_mut(&id) {
-            let member = Reply::Integer(member.0.cast_signed());
-            let pair = response.map(|response| Reply::List(vec![member, Reply::Value(response.clone())]));
-            census.responses.extend(pair);
+            census.responses.insert(member, response.cloned());
             census.calls -= 1;
             if census.calls == 0
                 && let Some(census) = self.pending.remove(&id)
@@ -95,6 +94,13 @@ impl Censuses {
 
 impl Census {
     fn finish(self) {
-        self.caller.reply(Reply::List(self.responses));
+        let pair = |(id, response): (NodeId, Option<Bytes>)| {
+            Reply::List(vec![
+                Reply::Integer(id.0.cast_signed()),
+                response.map_or(Reply::Nil, Reply::Value),
+            ])
+        };
+        self.caller
+            .reply(Reply::List(self.responses.into_iter().map(pair).collect()));
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::availability::Availability;
 use super::users::AppliedUsers;
@@ -18,6 +18,7 @@ use crate::kv::{
 use crate::node::api::{Presence, Protection, Resources};
 use crate::node::cluster::{protection, wall_clock_error_ms};
 use crate::node::replica::Replica;
+use crate::raft::NodeId;
 use crate::storage::HistoryExtent;
 
 /// The numbers are 0 until they are known, which none of them can be afterwards.
@@ -29,6 +30,7 @@ pub(crate) struct Published {
     shard: AtomicU64,
     recorded_keys: Mutex<RecordedKeys>,
     orders_pipelines: AtomicBool,
+    other_leader: Mutex<Option<(NodeId, Arc<str>)>>,
     clock_error_ms: AtomicI64,
     execution_budget: Mutex<Option<ExecutionBudget>>,
     pub(crate) availability: Availability,
@@ -88,6 +90,23 @@ impl Published {
         self.orders_pipelines.load(Relaxed)
     }
 
+    #[cfg(test)]
+    pub(crate) fn set_orders_pipelines(&self) {
+        self.orders_pipelines.store(true, Relaxed);
+    }
+
+    /// The leader and its client address, unless it is this node.
+    pub(crate) fn other_leader(&self) -> Option<(NodeId, Arc<str>)> {
+        lock(&self.other_leader).clone()
+    }
+
+    pub(crate) fn set_other_leader(&self, leader: Option<(NodeId, &str)>) {
+        let mut known = lock(&self.other_leader);
+        if known.as_ref().map(|(id, address)| (*id, &**address)) != leader {
+            *known = leader.map(|(id, address)| (id, address.into()));
+        }
+    }
+
     /// Cluster time minus the wall clock, if they are known to disagree, and otherwise 0.
     pub(crate) fn clock_error_ms(&self) -> i64 {
         self.clock_error_ms.load(Relaxed)
@@ -121,6 +140,10 @@ impl Published {
         self.orders_pipelines.store(replica.orders_pipelines(), Relaxed);
         self.clock_error_ms.store(wall_clock_error_ms(cx), Relaxed);
         *lock(&self.execution_budget) = cx.execution_budget();
+        let leader = cx.raft.leader().filter(|id| *id != cx.raft.id());
+        self.set_other_leader(
+            leader.and_then(|id| Some((id, &*cx.raft.membership().addresses.get(&id)?.client))),
+        );
         self.availability.publish(replica.outlook());
         *lock(&self.presence) = replica.presence();
     }

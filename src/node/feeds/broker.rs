@@ -32,6 +32,7 @@ use crate::base::glob::Steps;
 use crate::base::limits::{ARGUMENTS_MAX, PROCESSED_MAX_BYTES};
 use crate::base::lock;
 use crate::kv::{Code, Error, Message, Store};
+use crate::raft::NodeId;
 
 /// The work for which the lock is held: some tens of microseconds.
 const CHUNK_STEPS: usize = 1 << 13;
@@ -168,6 +169,24 @@ impl Broker {
         }
     }
 
+    /// The receivers on the other members apart from `except`, if this node leads and can count them in one chunk.
+    pub(crate) fn remote_receivers(
+        &self,
+        except: Option<NodeId>,
+        channel: &[u8],
+        is_sharded: bool,
+    ) -> Option<usize> {
+        let (copies, steps) = (self.copies(), &mut Steps::new(CHUNK_STEPS));
+        let count = &mut RemoteCount::without(except);
+        match copies
+            .is_complete
+            .then(|| copies.count(Audience::All, (channel, is_sharded), count, steps))?
+        {
+            Poll::Ready(found) => Some(found.unwrap_or(0)),
+            Poll::Pending => None,
+        }
+    }
+
     /// On a leader, the subscriptions of the other members.
     pub(in crate::node) fn copies(&self) -> MutexGuard<'_, Copies> {
         let _turn = lock(&self.0.turnstile);
@@ -178,6 +197,10 @@ impl Broker {
     pub(in crate::node) fn next_page(&self) -> Option<Page> {
         let router = &mut *self.lock();
         router.unsent.next_page(&router.topics)
+    }
+
+    pub(in crate::node) fn has_unsent(&self) -> bool {
+        !self.lock().unsent.is_empty()
     }
 
     /// Makes the next page a first one.

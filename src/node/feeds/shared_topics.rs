@@ -1,4 +1,4 @@
-//! The leader's copy of the other members' subscriptions, for the reply to `PUBLISH` in a script.
+//! The leader's copy of the other members' subscriptions, for the reply to `PUBLISH`.
 //!
 //! A member sends all its topics to each new leader, and then those that change. A *page* is a series of rows, each
 //! with the topic's present number of subscribers. Numbers are big-endian.
@@ -7,6 +7,8 @@
 //! channel   0 │ subscribers (4) │ hash of its kind and name (8)
 //! pattern   1 │ subscribers (4) │ length (4) │ name
 //! ```
+//!
+//! While the member has not sent all its topics, a page ends with a channel whose hash and subscribers are 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +25,9 @@ use crate::raft::NodeId;
 const CHANNEL: u8 = 0;
 const PATTERN: u8 = 1;
 
+/// The hash in the row that announces further topics.
+const CONTINUED: u64 = 0;
+
 /// The memory of a row in a table, without any name.
 const ROW_BYTES: usize = 32;
 
@@ -32,7 +37,7 @@ const PAGE_BYTES: usize = 32 << 10;
 /// With more unsent changes than this, a member starts again.
 const UNSENT_MAX_BYTES: usize = 1 << 20;
 
-/// What the leader keeps for one member. It does not count the subscribers of further topics.
+/// What the leader keeps for one member. A script does not count the subscribers of further topics.
 const COPY_MAX_BYTES: usize = 8 << 20;
 
 /// What a member has yet to send.
@@ -64,12 +69,16 @@ impl Unsent {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.is_started && self.kinds.is_empty() && self.changed.is_empty()
+    }
+
     pub(super) fn next_page(&mut self, topics: &Topics) -> Option<Page> {
         let is_first = !std::mem::replace(&mut self.is_started, true);
         if is_first {
             self.kinds = &[TopicKind::Pattern, TopicKind::Channel, TopicKind::Shard];
         }
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let (mut rows, mut bytes, was_partial) = (Vec::new(), 0, !self.kinds.is_empty());
         while bytes < PAGE_BYTES
             && let Some((kind, name)) = self.next_topic(topics)
         {
@@ -87,7 +96,12 @@ impl Unsent {
                 rows.put_u64(hash(&name, kind == TopicKind::Shard));
             }
         }
-        (is_first || !rows.is_empty()).then(|| Page {
+        if !self.kinds.is_empty() {
+            rows.put_u8(CHANNEL);
+            rows.put_u32(0);
+            rows.put_u64(CONTINUED);
+        }
+        (is_first || was_partial || !rows.is_empty()).then(|| Page {
             is_first,
             rows: rows.into(),
         })
@@ -117,9 +131,12 @@ pub(crate) enum Audience {
     All,
 }
 
-/// By member.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Copies(BTreeMap<NodeId, MemberTopics>);
+pub(in crate::node) struct Copies {
+    members: BTreeMap<NodeId, MemberTopics>,
+    /// Whether this node leads, and has all topics of each running member.
+    pub(in crate::node) is_complete: bool,
+}
 
 #[derive(Debug, Default)]
 struct MemberTopics {
@@ -127,6 +144,9 @@ struct MemberTopics {
     /// The number of the last page.
     number: u64,
     is_silent: bool,
+    /// Whether further pages follow, and whether some topics did not fit.
+    is_continued: bool,
+    has_overflowed: bool,
     channels: BTreeMap<u64, u32>,
     patterns: BTreeMap<Bytes, (Arc<Pattern>, u32)>,
     index: Patterns,
@@ -136,15 +156,26 @@ struct MemberTopics {
 /// The progress of [`Copies::count`].
 #[derive(Debug, Default)]
 pub(super) struct RemoteCount {
+    /// A member that counts its own subscribers.
+    except: Option<NodeId>,
     member: u64,
     search: Option<Search>,
     /// `None` unless the audience has a copy.
     found: Option<usize>,
 }
 
+impl RemoteCount {
+    pub(super) fn without(except: Option<NodeId>) -> RemoteCount {
+        RemoteCount {
+            except,
+            ..RemoteCount::default()
+        }
+    }
+}
+
 impl Copies {
     pub(super) fn bytes(&self) -> usize {
-        self.0.values().map(|copy| copy.bytes).sum()
+        self.members.values().map(|copy| copy.bytes).sum()
     }
 
     /// Returns `None` if the member must start again. A process numbers its pages consecutively.
@@ -155,7 +186,7 @@ impl Copies {
         number: u64,
         page: Page,
     ) -> Option<()> {
-        let copy = self.0.entry(from).or_default();
+        let copy = self.members.entry(from).or_default();
         let last = (copy.sender == sender).then_some(copy.number);
         if last >= Some(number) {
             // It is a duplicate, or its sender has given it up.
@@ -168,13 +199,19 @@ impl Copies {
         } else if last? + 1 != number {
             return None;
         }
-        copy.number = number;
+        (copy.number, copy.is_continued) = (number, false);
         copy.read(page.rows)
+    }
+
+    pub(in crate::node) fn has_all_of(&self, member: NodeId) -> bool {
+        self.members
+            .get(&member)
+            .is_some_and(|copy| !copy.is_continued && !copy.has_overflowed)
     }
 
     /// `is_silent` returns `None` for a member whose copy is no longer needed.
     pub(in crate::node) fn review(&mut self, is_silent: impl Fn(NodeId) -> Option<bool>) {
-        self.0
+        self.members
             .retain(|id, copy| is_silent(*id).inspect(|is| copy.is_silent = *is).is_some());
     }
 
@@ -185,8 +222,9 @@ impl Copies {
         count: &mut RemoteCount,
         steps: &mut Steps,
     ) -> Poll<Option<usize>> {
-        for (id, copy) in self.0.range(NodeId(count.member)..) {
-            if audience != Audience::Sender(copy.sender) && (audience != Audience::All || copy.is_silent) {
+        for (id, copy) in self.members.range(NodeId(count.member)..) {
+            let is_in_all = !copy.is_silent && count.except != Some(*id);
+            if audience != Audience::Sender(copy.sender) && (audience != Audience::All || !is_in_all) {
                 continue;
             }
             if id.0 != count.member {
@@ -229,11 +267,17 @@ impl MemberTopics {
         Some(())
     }
 
+    fn has_space(&mut self) -> bool {
+        self.has_overflowed |= self.bytes >= COPY_MAX_BYTES;
+        self.bytes < COPY_MAX_BYTES
+    }
+
     fn set_channel(&mut self, hash: u64, subscribers: u32) {
         if self.channels.remove(&hash).is_some() {
             self.bytes -= ROW_BYTES;
         }
-        if subscribers > 0 && self.bytes < COPY_MAX_BYTES {
+        self.is_continued = hash == CONTINUED && subscribers == 0;
+        if subscribers > 0 && self.has_space() {
             self.channels.insert(hash, subscribers);
             self.bytes += ROW_BYTES;
         }
@@ -244,7 +288,7 @@ impl MemberTopics {
             self.index.remove(name, &old);
             self.bytes -= name.len() + old.memory_bytes();
         }
-        if subscribers > 0 && self.bytes < COPY_MAX_BYTES {
+        if subscribers > 0 && self.has_space() {
             let name = Bytes::copy_from_slice(name);
             let pattern = self.index.insert(&name, Arc::new(Pattern::new(&name)));
             self.bytes += name.len() + pattern.memory_bytes();

@@ -107,6 +107,7 @@ impl<C> Replica<C> {
             Task::Rescue(request) => local.reply_with(self.rescue(request)),
             Task::Split(step) => self.split(*step, local, host),
             Task::Census(request, only) => self.diagnostics.census(&mut self.cx, &request, only, local, host),
+            Task::ShareTopics => self.topics.waiting.push(local),
             Task::Inspect(inspection) => self.inspect(inspection, local, host),
             #[rustfmt::skip]
             Task::Block { client, db, command: op, permit, link, is_pinned } => {

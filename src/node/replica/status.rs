@@ -8,7 +8,8 @@ use crate::base::words::plain_error;
 use crate::kv::ANSWERS_MAX_BYTES;
 use crate::node::api::{Member, MemberProgress, Resources, Role, Status, Versions};
 use crate::node::cluster::{
-    HostCheck, cache_problem, delivery_problem, health_problems, level_problem, slots_problem, versions,
+    HostCheck, cache_problem, delivery_problem, health_problems, level_problem, mode_problem, slots_problem,
+    versions,
 };
 use crate::node::context::Service;
 use crate::node::memory::Limit;
@@ -55,7 +56,7 @@ impl<C> Replica<C> {
     /// Call it in each iteration, before timers run.
     #[inline]
     pub(super) fn watch_service(&mut self) {
-        let is_out = self.is_cut_off() && self.cx.options.pins_writes();
+        let is_out = self.is_cut_off() && self.cx.pins_writes();
         self.cx.service = match (is_out, self.cx.service) {
             (false, _) => Service::Normal,
             (true, Service::Normal) => Service::Ending,
@@ -223,6 +224,7 @@ impl<C> Replica<C> {
             );
         }
         problems.extend(self.cx.store.table_problems());
+        problems.extend(mode_problem(&self.cx));
         problems.extend(self.cx.store.import().map(|import| import.problem()));
         if let Some(what) = self.cx.store.unremembered() {
             problems.push(format!(

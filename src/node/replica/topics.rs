@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::Replica;
-use crate::kv::{Code, Reply, decode_reply};
-use crate::node::context::{Host, PeerRequest, TopicsUpdate};
+use crate::kv::{Code, FeatureLevel, Reply, decode_reply};
+use crate::node::context::{Host, Local, PeerRequest, TopicsUpdate};
 use crate::node::feeds::Page;
 use crate::raft::{NodeId, Term, Ticks};
 use crate::transport::CallError;
@@ -12,23 +12,30 @@ use crate::transport::CallError;
 /// The pause after a failed call.
 const RETRY_MS: u64 = 100;
 
+/// Limits the callers that wait while the topics change faster than the leader takes them.
+const WAITING_MAX: usize = 16 << 10;
+
 #[derive(Debug, Default)]
 pub(super) struct TopicSharing {
     leader: Option<(Term, NodeId)>,
     pages: u64,
     call: Option<u64>,
     not_before: Ticks,
+    /// The callers of `Task::ShareTopics`, and those that the call in flight satisfies. Each call ends by its deadline.
+    pub(super) waiting: Vec<Local>,
+    covered: Vec<Local>,
 }
 
 impl<C> Replica<C> {
     /// Call it in each iteration, and before a script is forwarded.
     #[inline]
     pub(super) fn share_topics(&mut self, host: &mut impl Host<CallId = C>) {
-        let (cx, own, broker) = (&mut self.cx, &mut self.topics, self.reads.feeds().broker());
-        if own.leader != cx.leader_in_term() {
-            (own.leader, own.call, own.not_before) = (cx.leader_in_term(), None, Ticks(0));
-            broker.share_again();
+        if self.topics.leader != self.cx.leader_in_term() {
+            (self.topics.leader, self.topics.call) = (self.cx.leader_in_term(), None);
+            self.share_topics_again(0);
+            self.review_topics();
         }
+        let (cx, own, broker) = (&mut self.cx, &mut self.topics, self.reads.feeds().broker());
         if let Some((_, leader)) = own.leader.filter(|_| !cx.raft.is_leader())
             && own.call.is_none()
             && own.not_before <= cx.now.ticks
@@ -49,8 +56,13 @@ impl<C> Replica<C> {
                 host,
             );
             if own.call.is_none() {
-                self.share_topics_later();
+                self.share_topics_again(RETRY_MS);
+            } else if !broker.has_unsent() || own.waiting.len() > WAITING_MAX {
+                own.covered.append(&mut own.waiting);
             }
+        }
+        if self.topics.call.is_none() {
+            release(&mut self.topics.waiting);
         }
     }
 
@@ -58,13 +70,16 @@ impl<C> Replica<C> {
     pub(super) fn on_topics_response(&mut self, call: u64, result: &Result<Bytes, CallError>) -> bool {
         let is_own = self.topics.call.take_if(|own| *own == call).is_some();
         if is_own && !matches!(result.as_ref().cloned().map(decode_reply), Ok(Ok(Reply::Ok))) {
-            self.share_topics_later();
+            self.share_topics_again(RETRY_MS);
+        } else if is_own {
+            release(&mut self.topics.covered);
         }
         is_own
     }
 
-    fn share_topics_later(&mut self) {
-        self.topics.not_before = self.cx.now.ticks.after(RETRY_MS);
+    fn share_topics_again(&mut self, pause_ms: u64) {
+        release(&mut self.topics.covered);
+        self.topics.not_before = self.cx.now.ticks.after(pause_ms);
         self.reads.feeds().broker().share_again();
     }
 
@@ -76,8 +91,15 @@ impl<C> Replica<C> {
             is_first,
             rows,
         } = update;
-        let mut copies = self.reads.feeds().broker().copies();
-        match copies.on_page(from, sender, number, Page { is_first, rows }) {
+        let page = Page { is_first, rows };
+        let taken = self
+            .reads
+            .feeds()
+            .broker()
+            .copies()
+            .on_page(from, sender, number, page);
+        self.review_topics();
+        match taken {
             Some(()) => Reply::Ok,
             None => Reply::error(Code::TryAgain, "the leader has missed a page of subscriptions"),
         }
@@ -87,6 +109,20 @@ impl<C> Replica<C> {
         let (raft, peers) = (&self.cx.raft, &self.cx.peers);
         let is_silent =
             |id| (raft.is_leader() && raft.membership().contains(id)).then(|| peers.is_silent(id));
-        self.reads.feeds().broker().copies().review(is_silent);
+        let mut copies = self.reads.feeds().broker().copies();
+        copies.review(is_silent);
+        let mut running = raft
+            .membership()
+            .others(raft.id())
+            .filter(|id| !peers.is_silent(*id));
+        // Below level 9, a member may confirm a subscription before it has sent it.
+        copies.is_complete = raft.is_leader()
+            && self.cx.store.level() >= FeatureLevel::V9
+            && running.all(|id| copies.has_all_of(id));
     }
+}
+
+#[inline]
+fn release(callers: &mut Vec<Local>) {
+    callers.drain(..).for_each(|caller| caller.reply(Reply::Ok));
 }

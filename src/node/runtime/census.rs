@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::node::diagnostics::CENSUS_TIMEOUT_MS;
+use crate::raft::NodeId;
 use crate::transport::{CallId, Transport};
 
 /// The limit on the requests that have no response yet. Further ones get an empty response at once.
@@ -63,6 +64,10 @@ impl CensusQueue {
 impl CensusCall {
     pub(crate) fn request(&self) -> &Bytes {
         &self.request
+    }
+
+    pub(crate) fn caller(&self) -> NodeId {
+        self.id.peer
     }
 
     /// When the caller has certainly stopped waiting.

@@ -1,5 +1,6 @@
 //! The handle through which callers submit requests, and the queue that the driver reads.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -224,6 +225,12 @@ impl Node {
 
     pub(crate) fn directory(&self) -> &Directory {
         &self.shared.health_check.directory
+    }
+
+    /// The client address to which this node redirects, if another node leads and all shards know that.
+    pub(crate) fn announced_leader(&self) -> Option<Arc<str>> {
+        let (_, address) = self.published().other_leader()?;
+        (!self.directory().owes_announcement.load(Relaxed)).then_some(address)
     }
 
     /// The number of databases that are known to exist. The cluster may have more by now, but never fewer.

@@ -34,7 +34,7 @@ pub(crate) use handle::reply_loading;
 pub(crate) use handle::stopping;
 pub use handle::{Node, Queue};
 pub use persist::persist_batch;
-pub(crate) use shards::{announce_leader, link_shards, share_cluster_clients};
+pub(crate) use shards::{announce_leader, link_shards};
 pub use snapshot_workers::yield_to_requests;
 pub use startup::Loaded;
 pub(crate) use startup::run;

@@ -42,7 +42,6 @@ const NEWS_INTERVAL: Duration = Duration::from_millis(10);
 /// The first byte of a request.
 const POLL: u8 = 0;
 const RELAY: u8 = 1;
-const CLIENTS: u8 = 2;
 const LEADER: u8 = 3;
 
 struct Links {
@@ -115,37 +114,18 @@ async fn keep_roster(node: Node) {
     }
 }
 
-/// Exchanges the known Cluster clients with the running nodes of all shards. The caller limits the time.
-pub(crate) async fn share_cluster_clients(node: &Node, transport: &Transport) {
-    let clients = &node.directory().clients;
-    call_all(
-        node,
-        transport,
-        CLIENTS,
-        || clients.encode(),
-        |theirs| clients.merge(theirs),
-    )
-    .await;
-}
-
 /// Waits until the running nodes of all shards name this shard's present leader, or until their next poll is due.
 pub(crate) async fn announce_leader(node: &Node, transport: &Transport) {
     let led_term = |own: &ShardRecord| own.running_leader().and(Some(own.term));
     let term = node.directory().map().own().and_then(led_term);
     if let Some(term) = term {
-        let calls = call_all(node, transport, LEADER, || term.to_be_bytes().into(), |_| {});
+        let calls = tell_term(node, transport, term);
         let _ = timeout(POLL_INTERVAL, calls).await;
     }
 }
 
-/// Sends a request to the running nodes of all shards, first to those of this one. A node that fails is left out.
-async fn call_all(
-    node: &Node,
-    transport: &Transport,
-    kind: u8,
-    body: impl Fn() -> Vec<u8>,
-    on_response: impl Fn(&[u8]),
-) {
+/// Tells the running nodes of all shards, first those of this one. A node that fails is left out.
+async fn tell_term(node: &Node, transport: &Transport, term: u64) {
     let (directory, own_address) = (node.directory(), transport.own_address());
     let own = directory.map().own().map(|own| own.id).unwrap_or_default();
     let mut peers = Vec::new();
@@ -155,16 +135,15 @@ async fn call_all(
         peers.extend(others.map(|member| (shard.id, member.peer.clone())));
     }
     peers.sort_by_key(|(id, _)| *id != own);
-    let (body, on_response) = (&body, &on_response);
     let call = |(id, peer): (ClusterId, String)| async move {
         let exchange = async {
             let mut link = transport.dial_shard(&peer).await?;
-            link.send(&[&[kind][..], &id, &own, &body()].concat()).await?;
+            link.send(&[&[LEADER][..], &id, &own, &term.to_be_bytes()].concat())
+                .await?;
             link.receive().await
         };
-        match exchange.await {
-            Ok((response, _permit)) => on_response(&response),
-            Err(error) => tracing::debug!(%peer, kind, %error, "a request to a shard's node has failed"),
+        if let Err(error) = exchange.await {
+            tracing::debug!(%peer, %error, "failed to announce the leader to a shard's node");
         }
     };
     stream::iter(peers).for_each_concurrent(CALLS_AT_ONCE, call).await;
@@ -510,13 +489,6 @@ impl Links {
                     .await;
                 Ok(vec![matches!(outcome, Some(Outcome::Reply(Reply::Ok))).into()])
             }
-            Some((&CLIENTS, rest)) if rest.starts_with(&own) => {
-                let (_, theirs) = self.caller_and_body(rest)?;
-                let clients = &self.node.directory().clients;
-                let response = clients.encode();
-                clients.merge(theirs);
-                Ok(response)
-            }
             Some((&LEADER, rest)) if rest.starts_with(&own) => {
                 let (id, mut body) = self.caller_and_body(rest)?;
                 let _ = timeout(POLL_INTERVAL, self.await_leader(id, body.try_get_u64()?)).await;
@@ -526,7 +498,7 @@ impl Links {
         }
     }
 
-    /// Splits a request of [`call_all`], without its first byte. The caller must belong to an accepted shard.
+    /// Splits a request of [`tell_term`], without its first byte. The caller must belong to an accepted shard.
     fn caller_and_body<'a>(&self, request: &'a [u8]) -> io::Result<(ClusterId, &'a [u8])> {
         let rest = request.get(size_of::<ClusterId>()..);
         let (id, body) = rest

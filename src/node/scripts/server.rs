@@ -96,7 +96,7 @@ impl<A: From<Request> + 'static> CommandSpec<A> {
 
     pub(crate) const TOPICS: Self = spec("PUBSUB", -2, READ | PUBSUB | LOADING, &[])
         .syntax("CHANNELS|NUMSUB|NUMPAT|SHARDCHANNELS|SHARDNUMSUB|HELP")
-        .summary("inspects the subscriptions on this node, or on all in standalone mode")
+        .summary("inspects the subscriptions on all members, or in Cluster mode on this one")
         .subcommands(Self::PUBSUB_SUBCOMMANDS);
 
     const PUBSUB_SUBCOMMANDS: &'static [Self] = &[

@@ -5,6 +5,7 @@ use super::renames::Renames;
 use super::watches::Watches;
 use super::{Decision, Parts, busy};
 use crate::kv::{Evaluation, Reply, Write};
+use crate::node::api::RedisMode;
 use crate::node::context::{Context, Host, ReplyRate};
 use crate::node::feeds::Audience;
 use crate::node::requests::awaits_memory;
@@ -123,7 +124,7 @@ impl Checks {
             .prepare(cx, services, host)
             .ok_or(WriteDelay::Speculation)?;
         timer.audience = match first.proposal.proposer.tag() {
-            _ if cx.options.is_standalone() => Audience::All,
+            _ if cx.redis_mode() != RedisMode::Cluster => Audience::All,
             Some(tag) => Audience::Sender(tag.sender),
             None => Audience::Own,
         };

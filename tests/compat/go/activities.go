@@ -41,7 +41,7 @@ func request(t task, c client) activity {
 }
 
 func transaction(t task, c client) activity {
-	first, second := t.key()+":first", t.key()+":second"
+	first, second := "{"+t.key()+"}:first", "{"+t.key()+"}:second"
 	return appending(t, c, func(number int) error { return c.pushBoth(first, second, number) }, first, second)
 }
 

@@ -12,13 +12,15 @@ import (
 	"applications/recipes"
 )
 
-type goRedisClient struct{ *redis.Client }
+type goRedisClient struct{ redis.UniversalClient }
 
 func newGoRedis(mode string) (client, error) {
 	logging.Disable()
 	switch mode {
 	case "single":
 		return goRedisClient{redis.NewClient(&redis.Options{Addr: nodes[0]})}, nil
+	case "cluster":
+		return goRedisClient{redis.NewClusterClient(&redis.ClusterOptions{Addrs: nodes})}, nil
 	case "manual":
 		return goRedisClient{recipes.GoRedis(nodes, service, user, password, trust())}, nil
 	}

@@ -29,7 +29,7 @@ var (
 	service   = os.Getenv("SERVICE")
 	user      = os.Getenv("RAFTLINE_USER")
 	password  = os.Getenv("RAFTLINE_PASSWORD")
-	modes     = []string{"single", "sentinel", "manual", "replicas"}
+	modes     = []string{"single", "sentinel", "manual", "replicas", "cluster"}
 	libraries = map[string]func(mode string) (client, error){"go-redis": newGoRedis, "rueidis": newRueidis}
 )
 

@@ -23,6 +23,8 @@ func newRueidis(mode string) (client, error) {
 	switch mode {
 	case "single":
 		options = rueidis.ClientOption{InitAddress: nodes[:1]}
+	case "cluster":
+		options = rueidis.ClientOption{InitAddress: nodes}
 	case "replicas":
 		options.SendToReplicas = func(command rueidis.Completed) bool { return command.IsReadOnly() }
 	case "manual":

@@ -7,8 +7,7 @@
 //!
 //! A client exits on a wrong reply. That includes a counter that does not grow, which shows a lost write.
 //!
-//! Three more clients only count on every shard, and matter only to the tests that name them. `plain` and `sentinel`
-//! cannot follow `MOVED`, and have a user of their own. `pausing` is a Cluster client that is idle most of the time.
+//! One more client, `pausing`, is idle most of the time, and matters only to the tests that name it.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
@@ -232,7 +231,7 @@ fn secured_shards(ca: &Path, settings: &[(&'static str, &str)]) -> Shards {
     let (cert, key) = (ca.with_file_name("cert.pem"), ca.with_file_name("key.pem"));
     fs::write(&cert, certificate.pem()).unwrap();
     fs::write(&key, node_key.serialize_pem()).unwrap();
-    let users = ["default", "plain"].map(|name| format!("[[auth.users]]\nname = '{name}'\n{RIGHTS}"));
+    let user = format!("[[auth.users]]\nname = 'default'\n{RIGHTS}");
     let builder = settings
         .iter()
         .fold(Cluster::builder(3), |builder, (section, line)| {
@@ -246,6 +245,6 @@ fn secured_shards(ca: &Path, settings: &[(&'static str, &str)]) -> Shards {
             "tls",
             &format!("peer = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}"),
         )
-        .users(&users.concat(), &format!("AUTH {PASSWORD}"))
+        .users(&user, &format!("AUTH {PASSWORD}"))
         .start_shards(3)
 }

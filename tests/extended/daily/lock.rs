@@ -125,10 +125,7 @@ fn the_lock_survives_the_loss_of_its_node() {
 
 #[test]
 fn the_lock_finds_the_other_members_in_standalone_mode() {
-    let mut cluster = Cluster::builder(3)
-        .set("redis", "mode = \"standalone\"")
-        .start()
-        .flushed();
+    let mut cluster = Cluster::builder(3).start().flushed();
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let (mut lock, _) = hold(&cluster, follower, "60s");
     cluster.kill_9(follower);

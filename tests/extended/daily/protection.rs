@@ -81,7 +81,7 @@ fn a_member_with_other_settings_is_a_warning_and_stays_ready() {
     cluster.kill_9(3);
     for (from, to) in [
         ("\"lease", "\"quorum"),
-        ("standalone", "auto"),
+        ("standalone", "cluster"),
         ("\"1h", "\"2h"),
         ("1GiB", "512MiB"),
     ] {

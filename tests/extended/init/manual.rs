@@ -47,8 +47,11 @@ impl Deployment {
 
     /// Three running nodes, initialized with the first `raftline init` of a page.
     pub(super) fn initialized_as_in(page: &str) -> Deployment {
+        Deployment::initialized_with(&example(page, "raftline init"))
+    }
+
+    fn initialized_with(init: &str) -> Deployment {
         let mut it = Deployment::new();
-        let init = example(page, "raftline init");
         it.sh(0, &init.replace("10.0.0.", "$N"));
         for id in 1..=3 {
             it.start(id);
@@ -151,13 +154,13 @@ fn the_rescue_of_a_single_node_keeps_collections_and_expiry_times() {
 
 #[test]
 fn the_client_examples_connect_with_tls_and_a_password() {
+    const PAGE: &str = "docs/guides/examples.md";
     let (Ok(libraries), Ok(clients)) = (env::var("RAFTLINE_COMPAT"), env::var("RAFTLINE_CLIENTS")) else {
         return skip("RAFTLINE_COMPAT and RAFTLINE_CLIENTS do not name directories that .ci/run has filled");
     };
     if !["ruby", "php", "go"].into_iter().all(require_tool) {
         return;
     }
-    let mut it = Deployment::installed();
     let python = format!("'{libraries}/venv/bin/python'");
     let node = format!("NODE_PATH='{libraries}/node_modules' node");
     let go = "GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$PWD/go go run";
@@ -165,23 +168,31 @@ fn the_client_examples_connect_with_tls_and_a_password() {
         (python.as_str(), "# ", "sentinel.py"),
         (node.as_str(), "// ", "sentinel.cjs"),
         ("ruby", "# ", "sentinel.rb"),
-        ("php", "<?php // ", "connect.php"),
         (go, "// ", "sentinel.go"),
     ];
-    let mut commands = Vec::from(examples.map(|(interpreter, comment, name)| {
-        it.save(
-            name,
-            &example("docs/guides/connect.md", &format!("{comment}{name}")),
-        );
+    let save = |it: &Deployment, (interpreter, comment, name): (&str, &str, &str)| {
+        it.save(name, &example(PAGE, &format!("{comment}{name}")));
         format!(". prod/admin.env; {interpreter} {name}")
-    }));
+    };
+    count_visits("sentinel", |it| examples.map(|example| save(it, example)).into());
+    count_visits("standalone", |it| {
+        vec![save(it, ("php", "<?php // ", "connect.php"))]
+    });
     // The Rust example is compiled in advance, from a copy.
     let copy = include_str!("../../clients/redis-rs/src/bin/cluster.rs");
-    assert_eq!(
-        example("docs/guides/connect.md", "// cluster.rs"),
-        copy.trim_end()
+    assert_eq!(example(PAGE, "// cluster.rs"), copy.trim_end());
+    count_visits("cluster", |_| {
+        vec![format!(". prod/admin.env; '{clients}/redis-rs/debug/cluster'")]
+    });
+}
+
+/// Runs the commands that `prepare` returns on an installed cluster in this mode.
+fn count_visits(mode: &str, prepare: impl Fn(&Deployment) -> Vec<String>) {
+    let init = example("docs/operations/install.md", "raftline init");
+    let mut it = Deployment::initialized_with(
+        &init.replace("raftline init", &format!("raftline init --redis-mode {mode}")),
     );
-    commands.push(format!(". prod/admin.env; '{clients}/redis-rs/debug/cluster'"));
+    let commands = prepare(&it);
     // The examples have timeouts of a second, which a first login can exceed on a busy machine.
     for command in &commands {
         let compare = format!("[ \"$visits\" = \"$({CLI} INCRBY app/visits 0)\" ]");

@@ -35,8 +35,8 @@ fn a_terminal_is_asked_before_the_fence() {
 
 #[test]
 fn a_client_that_would_stop_working_needs_consent() {
-    for mode in ["auto", "standalone"] {
-        let shards = unsharded(Cluster::builder(1).set("redis", &format!("mode = {mode:?}")));
+    for mode in ["cluster", "standalone"] {
+        let shards = unsharded(Cluster::builder(1).in_mode(mode));
         let split = |options, code, text| expect(&arguments(&shards, 0, &[1, 2], options), code, text);
         split("--check", 0, "all checks have passed");
         let mut client = shards[0].client(1);
@@ -52,7 +52,7 @@ fn a_client_that_would_stop_working_needs_consent() {
 
 #[test]
 fn each_program_needs_consent_until_it_has_loaded_the_slots() {
-    let shards = unsharded(Cluster::builder(3));
+    let shards = unsharded(Cluster::builder(3).in_mode("cluster"));
     let split = arguments(&shards, 0, &[1, 2], "--check");
     let connect = |id, library| {
         let mut client = shards[0].client(id);

@@ -72,6 +72,7 @@ pub fn endurance() {
 fn start_filled(records: u64) -> Cluster {
     // By default, the history would grow for an hour.
     let cluster = builder(3)
+        .in_mode("sentinel")
         .set("storage", "history = \"1m\"")
         .memory_cap(CAP_BYTES)
         .auto_join()

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use super::routing::{redirect_blocked, routing_of};
 use crate::client::acl::recheck::Recheck;
 use crate::client::commands::{Action, err};
 use crate::client::connection::state::{ABANDONED, Context, Phase, Request, State, Wait};
@@ -21,7 +20,6 @@ pub(super) fn begin_wait(cx: &mut Context<'_>, request: &Request) {
             request.trace.text().clone(),
             cx.database.current(),
         )),
-        routed: routing_of(cx, request),
         is_cancelled: false,
     });
     if wait.is_some() {
@@ -35,8 +33,7 @@ fn set_wait(cx: &mut Context<'_>, wait: Option<Wait>) {
     cx.blocked = wait;
 }
 
-/// Notices the end of the wait, and cancels it if the connection is about to close, has lost the right to it or
-/// must move to the leader.
+/// Notices the end of the wait, and cancels it if the connection is about to close or has lost the right to it.
 #[inline]
 pub(crate) fn supervise_wait(cx: &mut Context<'_>) -> io::Result<()> {
     match cx.blocked {
@@ -66,13 +63,10 @@ fn supervise_active_wait(cx: &mut Context<'_>) -> io::Result<()> {
         return Ok(());
     }
     let error = match (phase, wait.protocol) {
-        (Phase::Open, _) => {
-            let (revoked, routed) = (wait.recheck.check().err(), wait.routed);
-            match revoked.or_else(|| redirect_blocked(cx, routed?)) {
-                None => return Ok(()),
-                error => error,
-            }
-        }
+        (Phase::Open, _) => match wait.recheck.check() {
+            Ok(()) => return Ok(()),
+            Err(revoked) => Some(revoked),
+        },
         (Phase::Draining, _) => Some(stopping()),
         // `nc -N` still reads, so it gets an element that is already there.
         (Phase::HalfClosed, Protocol::Line) => None,

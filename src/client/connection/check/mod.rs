@@ -16,14 +16,13 @@ mod loading;
 mod observe;
 mod order;
 mod prepare;
-mod routing;
 mod rules;
 mod suspect;
 mod sync;
 
 use super::state::{Context, Request};
-use crate::client::commands::{Action, CommandId};
-use crate::client::protocol::codec::Protocol;
+use crate::client::commands::{self, Action, CommandId};
+use crate::client::connection::state::slots;
 use crate::client::service::audit;
 use crate::kv::{Argv, Error};
 pub(super) use blocking::supervise_wait;
@@ -38,14 +37,18 @@ pub(super) fn screen(
     cx: &mut Context<'_>,
     action: &mut Result<Action, Error>,
     command: Option<CommandId>,
-    protocol: Protocol,
     argv: &Argv,
 ) {
     if command.is_none() {
         sync::screen(cx, action, argv);
     }
     if let Some(shard) = cx.service.node.shard() {
-        routing::check_on_shard(cx, shard, action, command, protocol, argv);
+        slots::check(shard, action, command, &cx.session, &cx.service.node);
+        if let Ok(Action::Respond(response)) = action
+            && let Some(reply) = commands::infos_with_tips(argv)
+        {
+            *response = reply.into();
+        }
     }
     match action {
         Ok(Action::Write(_) | Action::Read(_)) if !cx.service.monitors.is_active() => {}

@@ -1,14 +1,14 @@
-//! Shows valid requests to those who watch them: monitors, the rules for client libraries, and the audit log.
+//! Shows valid requests to those who watch them: monitors and the audit log.
 
 use crate::client::commands::administration::{Administration, UserChange};
 use crate::client::commands::login::TOOL_HANDSHAKE;
 use crate::client::commands::{Action, Local};
-use crate::client::connection::state::{Context, HANDSHAKE_MAX, Probe};
+use crate::client::connection::state::Context;
 use crate::client::service::audit;
 use crate::kv::{Argv, Error};
 
 /// Inspects the arguments of a valid request. Reads and writes come here only while there is a monitor.
-/// A rule for the client's library may reject the request.
+/// A PING fails here during an outage.
 #[cold]
 pub(super) fn observe(cx: &mut Context<'_>, action: &mut Result<Action, Error>, argv: &Argv) {
     if argv.text == TOOL_HANDSHAKE {
@@ -24,11 +24,6 @@ pub(super) fn observe(cx: &mut Context<'_>, action: &mut Result<Action, Error>, 
         );
     }
     cx.activity.note_subcommand(argv);
-    if let Some(probe) = Probe::of(&argv.text)
-        && client.details().commands + cx.activity.unpublished() < HANDSHAKE_MAX
-    {
-        cx.session.on_probe(probe, cx.activity.last_command(), service);
-    }
     if let Some(error) = cx.session.ping_failure(&argv.text, service) {
         *action = Err(error);
     }

@@ -37,7 +37,7 @@ pub(super) fn begin_batch(cx: &mut Context<'_>) -> bool {
 #[inline]
 pub(super) fn next_request(
     cx: &mut Context<'_>,
-    screen: impl Fn(&mut Context<'_>, &mut Result<Action, Error>, Option<CommandId>, Protocol, &Argv),
+    screen: impl Fn(&mut Context<'_>, &mut Result<Action, Error>, Option<CommandId>, &Argv),
 ) -> Option<Request> {
     if let Some(deferred) = cx.input.take_deferred() {
         return Some(*deferred);
@@ -48,7 +48,7 @@ pub(super) fn next_request(
             Ok(Frame::Request(protocol, mut argv)) => {
                 (arguments, command) = (argv.len(), lookup_renamed(&cx.service.node, &mut argv));
                 let mut action = parse(cx, command, &mut argv);
-                screen(cx, &mut action, command, protocol, &argv);
+                screen(cx, &mut action, command, &argv);
                 if !matches!(action, Ok(Action::Write(_) | Action::Read(_)) | Err(_)) {
                     wrapped = commands::lookup_wrapped(command, &argv);
                 }

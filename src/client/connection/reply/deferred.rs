@@ -14,7 +14,7 @@ use crate::client::protocol::reply::{Encoding, Response};
 use crate::client::service::Service;
 use crate::client::service::quantum::Quantum;
 use crate::kv::Reply;
-use crate::node::{Invalidation, RedisMode};
+use crate::node::Invalidation;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     pub(super) async fn put_deferred(
@@ -34,12 +34,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                 Counter::new(service.node.broker())
                     .complete(&mut receivers, &service.node, &mut cx.quantum)
                     .await;
-                Reply::Integer(receivers.count.unwrap_or(0) as i64).into()
+                Reply::Integer(receivers.total().unwrap_or(0) as i64).into()
             }
             Deferred::Exec(replies, parts) => {
                 finish_exec(cx, encoding, replies, parts, &mut confirmations).await
             }
         };
+        if cx.session.client().is_leaving() {
+            cx.input.discard();
+        }
         if !is_silent {
             self.put(cx, encoding, &response).await?;
         }
@@ -75,9 +78,6 @@ async fn finish_exec(
         // The transaction has read before tracking began.
         tracking.registration.queue().push(Invalidation::All);
     }
-    if cx.session.client().is_leaving() {
-        cx.input.stop();
-    }
     with_parts(Reply::List(replies), finished, cx.service.node.unix_time())
 }
 
@@ -105,15 +105,14 @@ async fn run_step(
 
 /// Completes the replies to the PUBLISH commands of a transaction.
 async fn complete_counts(service: &Service, parts: &mut [(usize, Part)], quantum: &mut Quantum<'_>) {
-    if service.redis_mode() == RedisMode::Standalone {
-        let mut rounds = Rounds::default();
-        for (_, part) in parts.iter_mut() {
-            if let Part::Receivers(receivers) = part {
-                quantum.run(|| receivers.join(&mut rounds)).await;
-            }
+    let (broker, mut rounds) = (service.node.broker(), Rounds::default());
+    for (_, part) in parts.iter_mut() {
+        if let Part::Receivers(receivers) = part {
+            quantum.run(|| receivers.join(&mut rounds, broker)).await;
         }
     }
-    let mut counter = Counter::new(service.node.broker());
+    drop(rounds);
+    let mut counter = Counter::new(broker);
     for (_, part) in parts {
         if let Part::Receivers(receivers) = part {
             counter.complete(receivers, &service.node, quantum).await;

@@ -37,7 +37,7 @@ pub(super) fn withholds(cx: &Context<'_>, slot: &Slot, response: &Response) -> b
     // A client that wants no replies would never learn that a follower drops all its writes.
     response
         .error()
-        .filter(|error| !slot.is_silent || is_not_master(error))
+        .filter(|error| !slot.is_silent || error.is_not_master())
         .is_some_and(|error| must_hang_up(cx, slot.encoding, error, &slot.trace))
 }
 
@@ -51,7 +51,7 @@ fn must_hang_up(cx: &Context<'_>, encoding: Encoding, error: &Error, trace: &Tra
     if cx.link.is_some() && error.code != Code::NoAuth && error.text != ABANDONED {
         return false;
     }
-    if is_not_master(error) || error.code == Code::Loading && is_for_sentinel(cx, trace) {
+    if error.is_not_master() || error.code == Code::Loading && is_for_sentinel(cx, trace) {
         return !cx.may_have_written();
     }
     // Redis accepts these in every state, so libraries expect no error. redis-rs ignores it, and waits forever.
@@ -109,10 +109,6 @@ pub(crate) fn release_worker(cx: &mut Context<'_>) {
 /// send that error all the same, because Predis forgets for good each sentinel that closes, and all may be loading.
 fn is_for_sentinel(cx: &Context<'_>, trace: &Trace) -> bool {
     cx.follows_sentinels() && matches!(trace.command_name(), Some("SENTINEL" | "HELLO" | "AUTH"))
-}
-
-fn is_not_master(error: &Error) -> bool {
-    error.code == Code::ReadOnly && error.text == Error::NOT_MASTER
 }
 
 /// Whether this may be a single command from `redis-cli`, whose user needs the error.
@@ -180,7 +176,7 @@ fn hang_up(cx: &mut Context<'_>) {
 pub(super) fn log_withheld(cx: &Context<'_>, error: &Error) {
     let client = &cx.session.client().address;
     match error.code {
-        _ if is_not_master(error) => {
+        _ if error.is_not_master() => {
             if let Some(suppressed) = cx.service.misdirected_log.allow() {
                 tracing::info!(
                     %client,

@@ -37,8 +37,7 @@ pub(crate) fn put_invalidations(cx: &mut Context<'_>) {
     let subscribed = cx.subscriber.as_ref().map(|own| own.encoding(session.resp3()));
     let encoding = subscribed.or(session.resp3().then_some(Encoding::Resp3));
     let redirected = session.client().redirected.take(u64::MAX).unwrap_or_default();
-    let is_spare = session.client().take_idle_dismissal() && cx.pipeline.is_empty() && cx.input.is_empty();
-    if is_spare || session.client().is_leaving() {
+    if session.client().is_leaving() {
         cx.input.discard();
     }
     if let Some(encoding) = encoding {

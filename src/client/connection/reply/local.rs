@@ -35,11 +35,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                 return self.change_topics(cx, encoding, change).await.map(|()| None);
             }
             Resumed(Local::Page(page), Some(Outcome::Status(status))) => {
-                if pages::must_disconnect(&page, &status, service, client) {
-                    return Err(io::ErrorKind::ConnectionAborted.into());
-                }
                 if let Page::Discovery(query) = &page
-                    && !cx.session.is_tool()
+                    && cx.follows_slots()
                 {
                     service.clients.on_discovery(query, client);
                 }
@@ -92,7 +89,7 @@ pub(super) async fn run_local_step(
     if matches!(command, Local::Page(_)) && !matches!(outcome, Some(Outcome::Status(_))) {
         return Err(unavailable().into());
     }
-    match local::resume(command, outcome, cx.service, cx.session.client())? {
+    match local::resume(command, outcome, cx.service)? {
         Resumed(Local::Subscription(change), _) => {
             let mut all = change_topics_quietly(cx, encoding, change).await?.into_iter();
             let first = all.next().ok_or_else(unavailable)?;
@@ -110,12 +107,25 @@ async fn reply_to_local(cx: &mut Context<'_>, resumed: Resumed) -> Response {
         Resumed(Local::Page(page), Some(Outcome::Status(status))) => {
             pages::render(&page, &status, service, session.client())
         }
-        Resumed(Local::Topics(query), _) => pubsub::inspect(service, session.access(), &query, quantum)
-            .await
-            .into(),
+        Resumed(Local::Topics(query), _) => {
+            pubsub::inspect(service, (session.client(), session.access()), &query, quantum)
+                .await
+                .into()
+        }
         Resumed(Local::Administer(Administration::ListClients(filter)), _) => {
             let lines = census::clients(service, &filter, quantum).await;
             lines.map_or_else(Response::from, Response::Lines)
+        }
+        Resumed(Local::Administer(Administration::KillClients { mut filter, skip_me }), _) => {
+            filter.skip = skip_me.then_some(session.client().id);
+            counted(census::kill(service, *filter, session.client()).await)
+        }
+        Resumed(Local::Administer(Administration::KillClient(address)), _) => {
+            let killed = census::kill_at(service, address, session.client()).await;
+            killed.map_or_else(Response::from, Response::from)
+        }
+        Resumed(Local::Administer(Administration::Unblock { client, with_error }), _) => {
+            counted(census::unblock(service, client, with_error).await)
         }
         Resumed(Local::Administer(Administration::ConfigSet(_)), _) => {
             match Box::pin(service.node.sync_switch().turn_on()).await {
@@ -130,6 +140,10 @@ async fn reply_to_local(cx: &mut Context<'_>, resumed: Resumed) -> Response {
         }
         _ => wrong_outcome(),
     }
+}
+
+fn counted(count: Result<usize, Error>) -> Response {
+    count.map_or_else(Response::from, |count| Reply::Integer(count as i64).into())
 }
 
 fn unavailable() -> Error {

@@ -152,7 +152,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         let encoding = subscriber.encoding(cx.session.resp3());
         if cx.input.phase() == Phase::Draining
             && encoding != Encoding::Line
-            && cx.redirection.moves_subscriptions(&cx.session, cx.service)
+            && cx.follows_slots()
+            && cx.service.node.published().other_leader().is_some()
         {
             let confirmations = unsubscribe(cx, TopicKind::Shard, Vec::new()).await;
             self.put_messages(cx, false).await?;
@@ -265,6 +266,7 @@ async fn change_topic(
     let (subscriber, quantum) = (cx.subscriber.as_deref_mut()?, &mut cx.quantum);
     if quantum.run(|| change(subscriber.subscription(), &name)).await? {
         subscriber.count(kind, subscribes);
+        cx.has_unshared_topics = cx.service.node.published().other_leader().is_some();
         if let Some(link) = &mut cx.link {
             link.saved.set_topic(kind, &name, subscribes);
         }

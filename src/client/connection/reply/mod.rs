@@ -21,9 +21,11 @@ mod invalidations;
 pub(super) mod large_read;
 mod local;
 mod messages;
+mod moved;
 mod outcomes;
 mod pinning;
 mod ready;
+mod unshared;
 mod views;
 mod writer;
 

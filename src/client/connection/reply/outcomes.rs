@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::base::limits::INLINE_REPLY_MAX_BYTES;
 use crate::client::connection::state::{
-    Context, Continuation, Deferred, Execution, Session, Slice, State, Trace, Tracking, Transaction, local,
-    slots, with_parts, wrong_outcome,
+    Context, Continuation, Deferred, Execution, Slice, State, Trace, Tracking, Transaction, local, slots,
+    with_parts, wrong_outcome,
 };
 use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
@@ -42,7 +42,7 @@ pub(crate) fn complete(cx: &mut Context<'_>, mut answer: Answer) {
         if let Continuation::Exec(_) = next {
             cx.database.on_exec_outcome(&answer.outcome);
         }
-        let mut state = state_after(next, answer.outcome, cx.service, &cx.session, &mut cx.transaction);
+        let mut state = state_after(next, answer.outcome, cx.service, &mut cx.transaction);
         if let State::Ready(response) = &mut state {
             slots::check_change(response, trace, &cx.session, &cx.service.node);
         }
@@ -93,7 +93,6 @@ fn state_after(
     next: Continuation,
     outcome: Outcome,
     service: &Arc<Service>,
-    session: &Session,
     transaction: &mut Transaction,
 ) -> State {
     match (next, outcome) {
@@ -105,12 +104,10 @@ fn state_after(
         (Continuation::PublishUncounted(receivers), Outcome::Reply(Reply::Integer(_))) => {
             State::Deferred(Box::new(Deferred::Publish(*receivers)))
         }
-        (Continuation::Local(command), outcome) => {
-            match local::resume(*command, Some(outcome), service, session.client()) {
-                Ok(resumed) => State::Deferred(Box::new(Deferred::Local(resumed))),
-                Err(response) => State::Ready(response),
-            }
-        }
+        (Continuation::Local(command), outcome) => match local::resume(*command, Some(outcome), service) {
+            Ok(resumed) => State::Deferred(Box::new(Deferred::Local(resumed))),
+            Err(response) => State::Ready(response),
+        },
         (Continuation::Describe(describe), Outcome::Reply(reply)) => {
             State::Ready(describe.finish(reply).into())
         }

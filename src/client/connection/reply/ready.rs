@@ -6,6 +6,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::hangup::{try_hang_up, withholds};
 use super::invalidations::put_invalidations;
+use super::moved;
+use super::unshared::holds_confirmations;
 use super::writer::Writer;
 use crate::client::acl::auth::Access;
 use crate::client::commands::err;
@@ -26,7 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
     pub(crate) async fn write_ready(&mut self, cx: &mut Context<'_>) -> io::Result<usize> {
         // Only a request that is alone in the pipeline turns tracking on, so this holds for all of the replies.
         let is_tracking = cx.tracking.is_some();
-        if !cx.output.unsent().is_empty() {
+        if !cx.output.unsent().is_empty() && !holds_confirmations(cx, 0) {
             // Messages or telnet negotiation. The caller must not wait for replies that become ready during a flush.
             self.flush(cx).await?;
         }
@@ -34,11 +36,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         while let Some(mut slot) = cx.pipeline.pop_ready() {
             let (encoding, ticket) = (slot.encoding, cx.pipeline.first_ticket() - 1);
             count += 1;
-            if cx.deliveries.has_unsent() {
-                if let Some(receipt) = cx.deliveries.doubtful_receipt(ticket) {
-                    Box::pin(self.reclaim(cx, &mut slot, receipt)).await?;
-                }
-                self.splits_write |= cx.deliveries.wants_acknowledgement(ticket);
+            if cx.deliveries.has_unsent() || slot.trace.pinned.is_some() {
+                self.revise(cx, &mut slot, ticket).await?;
             }
             self.begin_reply(cx, &slot, ticket);
             match slot.state {
@@ -81,7 +80,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                 put_invalidations(cx);
             }
         }
-        self.flush(cx).await.map(|()| count)
+        if !holds_confirmations(cx, count) {
+            self.flush(cx).await?;
+        }
+        Ok(count)
+    }
+
+    /// Checks whether the reply to a pop or to a Cluster client still holds.
+    async fn revise(&mut self, cx: &mut Context<'_>, slot: &mut Slot, ticket: u64) -> io::Result<()> {
+        if let Some(receipt) = cx.deliveries.doubtful_receipt(ticket) {
+            Box::pin(self.reclaim(cx, slot, receipt)).await?;
+        }
+        self.splits_write |= cx.deliveries.wants_acknowledgement(ticket);
+        if let Some(hash_slot) = moved::due_slot(cx, slot) {
+            // The client may leave this node meanwhile, and would resend the writes without a reply.
+            Box::pin(self.flush(cx)).await?;
+            Box::pin(moved::redirect(cx, slot, hash_slot)).await;
+        }
+        Ok(())
     }
 
     #[inline]

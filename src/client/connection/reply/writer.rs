@@ -14,6 +14,7 @@ use tokio_util::codec::Encoder;
 
 use super::outcomes::{complete, complete_received};
 use super::pinning::Pinning;
+use super::unshared::share_topics;
 use crate::base::limits::{LARGE_BYTES, READ_AHEAD_MAX_BYTES};
 use crate::client::connection::state::{Context, Output, Phase, Socket, WRITE_BYTES, timed_out};
 use crate::client::protocol::reply::{CHUNK_BYTES, Encoding, Response};
@@ -106,6 +107,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Writer<'a, S> {
     pub(super) async fn flush(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if cx.output.unsent().is_empty() {
             return Ok(());
+        }
+        if std::mem::take(&mut cx.has_unshared_topics) {
+            Box::pin(share_topics(cx.service)).await;
         }
         cx.update_budget();
         let is_oversized = cx.output.allocated_bytes() > 2 * WRITE_BYTES;

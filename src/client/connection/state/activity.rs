@@ -28,7 +28,7 @@ impl Activity {
         self.unpublished
     }
 
-    pub(crate) fn last_command(&self) -> Option<&'static CommandSpec> {
+    fn last_command(&self) -> Option<&'static CommandSpec> {
         self.last_command.and_then(commands::at)
     }
 

@@ -117,6 +117,8 @@ impl Context<'_> {
         if let Some(link) = &mut self.link {
             link.saved.clear_topics();
         }
+        self.has_unshared_topics |=
+            self.subscriber.is_some() && self.service.node.published().other_leader().is_some();
         self.subscriber.take()
     }
 }

@@ -52,6 +52,8 @@ pub(crate) struct Context<'a> {
     pub(crate) redirection: Redirection,
 
     pub(crate) subscriber: Option<Box<Subscriber>>,
+    /// Whether the output confirms a change of subscriptions that the leader may not have yet.
+    pub(crate) has_unshared_topics: bool,
     pub(crate) tracking: Option<Box<Tracking>>,
     pub(crate) push: Push,
 
@@ -83,6 +85,7 @@ impl<'a> Context<'a> {
             ),
             redirection: Redirection::default(),
             subscriber: None,
+            has_unshared_topics: false,
             tracking: None,
             push: Push::default(),
             clock: Clock::start(),
@@ -150,9 +153,20 @@ impl<'a> Context<'a> {
         self.transaction.describe(&mut details);
     }
 
-    /// Whether `redis.mode` says that this client finds the leader through SENTINEL, and resends to a new one.
+    /// Whether this client finds the leader through SENTINEL, and resends to a new one.
     #[inline]
     pub(crate) fn follows_sentinels(&self) -> bool {
-        self.service.redis_mode() == RedisMode::Sentinel && self.link.is_none() && !self.session.is_tool()
+        self.is_application_in(RedisMode::Sentinel)
+    }
+
+    /// Whether this client finds the leader through CLUSTER, and follows `MOVED`.
+    #[inline]
+    pub(crate) fn follows_slots(&self) -> bool {
+        self.is_application_in(RedisMode::Cluster)
+    }
+
+    #[inline]
+    fn is_application_in(&self, mode: RedisMode) -> bool {
+        self.service.redis_mode() == mode && self.link.is_none() && !self.session.is_tool()
     }
 }

@@ -226,11 +226,6 @@ impl Input {
         .await
     }
 
-    /// Whether the request that was decoded last, which has this size, was all that the last read returned.
-    pub(crate) fn was_whole_read(&self, request_bytes: usize) -> bool {
-        self.buffer.is_empty() && self.last_read_bytes == request_bytes
-    }
-
     pub(crate) fn on_read(&mut self, bytes: usize) {
         self.last_read_bytes = bytes;
         self.total_bytes += bytes as u64;

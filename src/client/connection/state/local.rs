@@ -12,9 +12,8 @@ use crate::client::introspection::info::info_while_loading;
 use crate::client::introspection::{administration, config, replicated};
 use crate::client::protocol::reply::Response;
 use crate::client::service::Service;
-use crate::client::service::registry::Client;
 use crate::kv::{Code, DbIndex, Error, Reply};
-use crate::node::{Outcome, ReadMode, RedisMode, Task};
+use crate::node::{Outcome, ReadMode, Task};
 
 /// A command that has yet to produce its reply, and the outcome of its task.
 pub(crate) struct Resumed(pub(crate) Local, pub(crate) Option<Outcome>);
@@ -35,12 +34,16 @@ pub(crate) fn is_exclusive(command: &Local, service: &Service) -> bool {
         Local::Administer(Administration::ConfigGet(patterns)) => replicated::is_selected(service, patterns),
         Local::Administer(command) if starts_syncing(command, service) => true,
         Local::Administer(Administration::ConfigSet(pairs)) => replicated::is_changed(pairs),
-        Local::Administer(command) => lists_all_members(command, service),
+        Local::Administer(command) => asks_all_members(command),
     }
 }
 
-fn lists_all_members(command: &Administration, service: &Service) -> bool {
-    matches!(command, Administration::ListClients(_)) && service.redis_mode() == RedisMode::Standalone
+fn asks_all_members(command: &Administration) -> bool {
+    use Administration::{KillClient, KillClients, ListClients, Unblock};
+    matches!(
+        command,
+        ListClients(_) | KillClients { .. } | KillClient(_) | Unblock { .. }
+    )
 }
 
 fn starts_syncing(command: &Administration, service: &Service) -> bool {
@@ -87,7 +90,6 @@ pub(crate) fn resume(
     command: Local,
     outcome: Option<Outcome>,
     service: &Arc<Service>,
-    client: &Client,
 ) -> Result<Resumed, Response> {
     match (command, outcome) {
         (
@@ -97,11 +99,11 @@ pub(crate) fn resume(
             _,
         ) => Ok(Resumed(command, None)),
         (Local::Administer(command), outcome) if starts_syncing(&command, service) => {
-            administration::execute(service, command.clone(), outcome, client)?;
+            administration::execute(service, command.clone(), outcome)?;
             Ok(Resumed(Local::Administer(command), None))
         }
-        (Local::Administer(command), outcome) if !lists_all_members(&command, service) => {
-            Err(administration::execute(service, command, outcome, client).unwrap_or_else(Response::from))
+        (Local::Administer(command), outcome) if !asks_all_members(&command) => {
+            Err(administration::execute(service, command, outcome).unwrap_or_else(Response::from))
         }
         (Local::Page(Page::Info(_)), Some(Outcome::Reply(Reply::Error(error))))
             if error.code == Code::Loading =>

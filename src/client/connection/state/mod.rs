@@ -7,10 +7,10 @@
 //! | The requests in flight | `pipeline`, `overlap`, `confirmation`, `window`, `wait` |
 //! | Whether the client still waits | `contact` |
 //! | Whether a pop's reply has arrived | `deliveries`, `unsent_pops` |
-//! | What the client has chosen | `session`, `handshake`, `select`, `transaction`; `changes` executes its commands |
+//! | What the client has chosen | `session`, `select`, `transaction`; `changes` executes its commands |
 //! | What it listens to | `subscriber`, `tracking`, `push`, `monitor` |
 //! | Proxies | `link`; `save` keeps it up to date |
-//! | Shards | `slots`, `redirection` |
+//! | Cluster clients | `slots`, `redirection` |
 //! | Accounts | `clock`, `activity`, `memory`; `buffers` keeps the last up to date |
 
 mod activity;
@@ -21,7 +21,6 @@ mod confirmation;
 mod contact;
 mod context;
 mod deliveries;
-mod handshake;
 mod input;
 pub(super) mod link;
 pub(super) mod local;
@@ -54,7 +53,6 @@ pub(super) use clock::{Clock, timed_out};
 pub(super) use confirmation::Confirmation;
 pub(super) use contact::{Check, GAVE_UP_AFTER, LaterWrites};
 pub(super) use context::Context;
-pub(super) use handshake::{HANDSHAKE_MAX, Probe};
 pub(super) use input::{Input, Phase};
 pub(super) use memory::{exceeds_free_memory, on_over_budget};
 pub(super) use monitor::Monitor;
@@ -63,7 +61,6 @@ pub(super) use pipeline::{Pipeline, Slot};
 pub(super) use progress::{Continuation, Deferred, Execution, Slice, State, wrong_outcome};
 pub(super) use read_ahead::ReadAhead;
 pub(super) use receivers::{Counter, Receivers};
-pub(super) use redirection::Routed;
 pub(super) use request::Request;
 pub(super) use session::{Session, linearizable};
 pub(super) use socket::Socket;

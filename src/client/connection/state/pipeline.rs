@@ -363,6 +363,11 @@ impl Pipeline {
         self.slots.front().map(|slot| slot.encoding)
     }
 
+    pub(crate) fn starts_with_subscription(&self) -> bool {
+        let name = self.slots.front().and_then(|slot| slot.trace.command_name());
+        name.is_some_and(|name| name.ends_with("SUBSCRIBE"))
+    }
+
     /// The request with this ticket, if it is complete.
     #[inline]
     pub(crate) fn ready(&self, ticket: u64) -> Option<&Slot> {

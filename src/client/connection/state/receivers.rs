@@ -18,10 +18,17 @@ const ATTEMPT_STEPS: usize = 1 << 17;
 pub(crate) struct Receivers {
     channel: Bytes,
     is_sharded: bool,
-    /// The receivers on this node, plus those on the others once `round` is over.
+    /// The receivers on this node.
     pub(crate) count: Option<usize>,
-    /// In standalone mode, the request that counts on the other members.
-    round: Option<Arc<Round>>,
+    others: Others,
+}
+
+/// The receivers on the other members.
+#[derive(Clone, Debug)]
+enum Others {
+    Unasked,
+    Asked(Arc<Round>),
+    Counted(usize),
 }
 
 /// Counts for one transaction. Consecutive messages on the same channel share one count.
@@ -37,18 +44,29 @@ impl Receivers {
             channel,
             is_sharded,
             count: None,
-            round: None,
+            others: Others::Counted(0),
         }
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
-        self.count.is_some() && self.round.is_none()
+    /// The reply, once it is complete.
+    pub(crate) fn total(&self) -> Option<usize> {
+        match self.others {
+            Others::Counted(others) => Some(self.count? + others),
+            Others::Unasked | Others::Asked(_) => None,
+        }
     }
 
-    /// Includes the other members, unless that was done before.
-    pub(crate) fn join(&mut self, rounds: &mut Rounds) {
-        if self.round.is_none() {
-            self.round = Some(rounds.add(self.topic()));
+    pub(crate) fn include_others(&mut self) {
+        self.others = Others::Unasked;
+    }
+
+    /// Starts to count on the other members, if they are included and that was not done before.
+    pub(crate) fn join(&mut self, rounds: &mut Rounds, broker: &Broker) {
+        if let Others::Unasked = self.others {
+            self.others = match broker.remote_receivers(None, &self.channel, self.is_sharded) {
+                Some(count) => Others::Counted(count),
+                None => Others::Asked(rounds.add(self.topic())),
+            };
         }
     }
 
@@ -94,11 +112,11 @@ impl Counter<'_> {
             receivers.count = Some(quantum.complete(|| count.advance()).await);
             self.last = Some(receivers.clone());
         }
-        if let Some(round) = receivers.round.take() {
+        if let Others::Asked(round) = &receivers.others {
             let others = round.receivers(&receivers.topic(), node).await;
             quantum.on_request(Duration::ZERO);
             quantum.yield_if_spent().await;
-            receivers.count = receivers.count.map(|count| count + others);
+            receivers.others = Others::Counted(others);
         }
     }
 

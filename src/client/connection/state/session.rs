@@ -3,21 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::kv::{Code, DbIndex, Error, Read, Reply, User};
-use crate::node::{ReadMode, StaleReader, Task};
+use crate::node::{ReadMode, RedisMode, StaleReader, Task};
 use crate::wire::link_state::SavedSettings;
 
-use super::handshake::Probe;
 use super::monitor::Monitor;
 use crate::client::acl::auth::{Access, no_auth};
 use crate::client::commands::login::Login;
-use crate::client::commands::{CommandSpec, ConnectionAction, DumpOptions, LibraryField, flag};
+use crate::client::commands::{ConnectionAction, DumpOptions, LibraryField};
 use crate::client::protocol::REDIS_VERSION;
 use crate::client::protocol::reply::{Response, map, value};
-use crate::client::service::persona::{Clue, Persona, Trait};
-use crate::client::service::{Service, registry::Client, spares::SpareWatch};
+use crate::client::service::{Service, registry::Client};
 
 /// The state that other connections can see is in [`Client`].
 #[derive(Debug)]
@@ -34,13 +30,11 @@ pub(crate) struct Session {
     pub(crate) dump_options: DumpOptions,
     /// Whether the client has sent READ.
     is_mode_explicit: bool,
-    /// Set if it reads stale data because it sent READ or READONLY.
+    /// Set if it reads stale data because it sent READ.
     stale_reader: Option<StaleReader>,
-    /// Whether its first request after the login was SENTINEL MASTERS.
-    began_with_masters: bool,
+    /// Set by READONLY.
+    accepts_replica: bool,
     monitor: Option<Box<Monitor>>,
-    /// Held for a library that loses its spare connections.
-    spare_watch: Option<SpareWatch>,
     /// Whether the client is one of raftline's own tools.
     is_tool: bool,
     /// Whether a HELLO has passed `check::greeting`.
@@ -73,9 +67,8 @@ impl Session {
             dump_options: DumpOptions::default(),
             is_mode_explicit: false,
             stale_reader: None,
-            began_with_masters: false,
+            accepts_replica: false,
             monitor: None,
-            spare_watch: None,
             is_tool: false,
             has_greeted: false,
         }
@@ -165,10 +158,7 @@ impl Session {
                 self.read_as(mode);
                 self.stale_reader = (mode == ReadMode::Stale).then(|| service.node.register_stale_reader());
             }
-            ConnectionAction::ReadOnly if !service.persona(&self.client).has(Trait::FreshReads) => {
-                self.read_as(ReadMode::Stale);
-                self.stale_reader = Some(service.node.register_stale_reader());
-            }
+            ConnectionAction::ReadOnly => self.accepts_replica = true,
             ConnectionAction::Monitor if self.monitor.is_none() => {
                 self.monitor = Some(Box::new(Monitor::new(
                     service.monitors.subscribe(),
@@ -176,13 +166,9 @@ impl Session {
                 )));
                 self.client.details().is_monitor = true;
             }
-            ConnectionAction::DefaultReadMode => self.read_as(self.default_mode),
-            ConnectionAction::SetName(name) => {
-                self.recognize(Clue::Name(&name), service);
-                self.client.details().name = name;
-            }
+            ConnectionAction::DefaultReadMode => self.read_by_default(),
+            ConnectionAction::SetName(name) => self.client.details().name = name,
             ConnectionAction::SetLibrary(LibraryField::Name, value) => {
-                self.recognize(Clue::Library(&value), service);
                 self.client.details().library_name = value;
             }
             ConnectionAction::SetLibrary(LibraryField::Version, value) => {
@@ -221,6 +207,7 @@ impl Session {
     pub(crate) fn restore(&mut self, saved: SavedSettings, service: &Service) {
         (self.resp3, self.no_touch) = (saved.resp3, saved.no_touch);
         self.is_tool = saved.is_tool;
+        self.client.details().is_tool = saved.is_tool;
         self.client.details().resp3 = saved.resp3;
         self.replies = match u8::try_from(saved.silent_replies) {
             Ok(0) => Replies::On,
@@ -236,13 +223,14 @@ impl Session {
         self.is_tool
     }
 
-    /// Whether the client has chosen stale reads.
-    pub(crate) fn is_stale_reader(&self) -> bool {
-        self.stale_reader.is_some()
-    }
-
     pub(crate) fn on_tool_handshake(&mut self) {
         self.is_tool = true;
+        self.client.details().is_tool = true;
+    }
+
+    /// Whether the client has asked a follower to serve its reads.
+    pub(crate) fn accepts_replica(&self) -> bool {
+        self.accepts_replica || self.stale_reader.is_some()
     }
 
     pub(crate) fn monitor(&mut self) -> Option<&mut Monitor> {
@@ -259,55 +247,22 @@ impl Session {
         (&self.client, self.monitor.as_deref_mut())
     }
 
-    /// Notes a request of the handshake, which follows the command `previous`.
-    pub(crate) fn on_probe(&mut self, probe: Probe, previous: Option<&CommandSpec>, service: &Service) {
-        match probe {
-            Probe::Ready if previous.is_none_or(|spec| spec.has(flag::CONNECTION)) => {
-                let details = self.client.details();
-                let (library, version) = (&details.library_name.clone(), &details.library_version.clone());
-                drop(details);
-                self.recognize(Clue::ReadyCheck { library, version }, service);
-            }
-            Probe::Masters => {
-                self.began_with_masters = previous.is_none_or(|spec| matches!(spec.name, "AUTH" | "HELLO"))
-                    && self.client.details().library_name.is_empty();
-            }
-            Probe::Replication
-                if self.began_with_masters && previous.is_some_and(|spec| spec.name == "SENTINEL") =>
-            {
-                self.recognize(Clue::SentinelCheck, service);
-            }
-            Probe::Ready | Probe::Replication => {}
-        }
-    }
-
-    /// The error for a PING that must fail. Like any `CLUSTERDOWN` during an outage, it closes the connection.
+    /// The error for a PING that must fail, because some Sentinel and Cluster clients stay with a master for as long
+    /// as it replies. Like any `CLUSTERDOWN` during an outage, it closes the connection.
+    ///
     /// Stale reads still work, and a pool sends PING before it lends a connection for them.
     pub(crate) fn ping_failure(&self, request: &[u8], service: &Service) -> Option<Error> {
         let fails = request == b"*1\r\n$4\r\nPING\r\n"
             && self.stale_reader.is_none()
             && !self.is_tool
             && service.node.availability().is_out_of_service()
-            && service.persona(&self.client).has(Trait::FailsPingInOutage);
+            && service.redis_mode_for(&self.client) != RedisMode::Standalone;
         fails.then(|| Error::new(Code::ClusterDown, "this node cannot serve; ask another node"))
     }
 
-    /// Applies the rule for the library that `clue` identifies, if there is one.
-    fn recognize(&mut self, clue: Clue<'_>, service: &Service) {
-        // The rules help a library to choose a node, which a proxy does for it.
-        let persona = Persona::of_client(clue, service.redis_mode());
-        let Some(persona) = persona.filter(|_| !self.client.is_linked) else {
-            return;
-        };
-        let mut details = self.client.details();
-        (details.persona, details.recognized_at) = (Some(persona), Some(Instant::now()));
-        drop(details);
-        let loses_spares = service.persona(&self.client).has(Trait::LosesSpares);
-        self.spare_watch = loses_spares.then(|| service.spares.watch(&service.node, &service.clients));
-        // Depending on its version, ioredis sends READONLY before or after its ready check.
-        if persona.has(Trait::FreshReads) && !self.is_mode_explicit {
-            self.read_as(self.default_mode);
-        }
+    fn read_by_default(&mut self) {
+        self.accepts_replica = false;
+        self.read_as(self.default_mode);
     }
 
     fn read_as(&mut self, mode: ReadMode) {
@@ -326,7 +281,7 @@ impl Session {
 
     fn reset(&mut self) {
         self.access.log_out();
-        self.read_as(self.default_mode);
+        self.read_by_default();
         (self.resp3, self.no_touch) = (false, false);
         self.monitor = None;
         self.replies = Replies::On;
@@ -356,6 +311,7 @@ impl Session {
             ));
         }
         self.resp3 = resp3.unwrap_or(self.resp3);
+        let mode = service.mode_name(&self.client);
         let mut details = self.client.details();
         details.resp3 = self.resp3;
         details.name = name.unwrap_or_else(|| std::mem::take(&mut details.name));
@@ -364,7 +320,7 @@ impl Session {
             ("version", value(REDIS_VERSION)),
             ("proto", Reply::Integer(if self.resp3 { 3 } else { 2 })),
             ("id", Reply::Integer(self.client.id as i64)),
-            ("mode", value(service.mode_name())),
+            ("mode", value(mode)),
             // Every node takes writes.
             ("role", value("master")),
             ("modules", Reply::List(vec![])),

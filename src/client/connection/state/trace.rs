@@ -13,6 +13,14 @@ use crate::client::service::stats::Completion;
 use crate::client::service::{Service, slowlog};
 use crate::kv::{Argv, Code, Error};
 
+/// What a later `MOVED` needs to know about a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pinned {
+    pub(crate) slot: u16,
+    /// Whether it has no effect, also on its connection.
+    pub(crate) only_reads: bool,
+}
+
 /// What the statistics and the slow log need to know about a request.
 pub(crate) struct Trace {
     command: Option<commands::CommandId>,
@@ -21,6 +29,8 @@ pub(crate) struct Trace {
     /// The raw request, which is decoded again if it was slow.
     text: Bytes,
     start: Instant,
+    /// Set if only the leader may run the request of a Cluster client.
+    pub(crate) pinned: Option<Pinned>,
 }
 
 impl Trace {
@@ -30,6 +40,7 @@ impl Trace {
             wrapped: None,
             text,
             start,
+            pinned: None,
         }
     }
 
@@ -71,10 +82,6 @@ impl Trace {
 
     pub(crate) fn start(&self) -> Instant {
         self.start
-    }
-
-    pub(crate) fn command_id(&self) -> Option<commands::CommandId> {
-        self.command
     }
 
     pub(crate) fn command(&self) -> Option<&'static commands::CommandSpec> {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::redirection::Routed;
 use crate::client::acl::recheck::Recheck;
 use crate::client::protocol::codec::Protocol;
 
@@ -12,6 +11,5 @@ pub(crate) const ABANDONED: &str = "the connection is closing; nothing was poppe
 pub(crate) struct Wait {
     pub(crate) protocol: Protocol,
     pub(crate) recheck: Arc<Recheck>,
-    pub(crate) routed: Option<Routed>,
     pub(crate) is_cancelled: bool,
 }

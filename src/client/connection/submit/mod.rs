@@ -10,6 +10,7 @@ mod transaction;
 mod withdrawal;
 
 use super::state::{Context, Continuation, Deferred, ReplySize, Request, Slot, State, Trace, Tracking};
+use crate::client::protocol::codec::Protocol;
 use crate::client::protocol::reply::{Encoding, Response};
 use crate::kv::{Error, Reply};
 use crate::node::{Answer, Outcome, Stage, Stamp, stopping};
@@ -30,7 +31,10 @@ pub(super) fn begin_batch(cx: &mut Context<'_>) {
 /// Appends a request to the pipeline, either complete or with a task for the node. Returns whether the
 /// connection must yield before it starts another.
 #[inline]
-pub(super) fn start(cx: &mut Context<'_>, request: Request) -> bool {
+pub(super) fn start(cx: &mut Context<'_>, mut request: Request) -> bool {
+    if cx.follows_slots() {
+        redirect(cx, &mut request);
+    }
     let mut bytes = request.in_flight_bytes();
     let (is_valid, arguments, mut trace) = (request.action.is_ok(), request.arguments, request.trace);
     trace.shorten(arguments);
@@ -82,6 +86,23 @@ pub(super) fn start(cx: &mut Context<'_>, request: Request) -> bool {
         trace,
     });
     must_yield
+}
+
+/// Replaces the action of a Cluster client that belongs to the leader, or marks it to be pinned.
+#[inline(never)]
+fn redirect(cx: &mut Context<'_>, request: &mut Request) {
+    if let (Ok(action), Protocol::Resp) = (&request.action, request.protocol) {
+        match cx.redirection.check(
+            action,
+            &request.trace,
+            &cx.session,
+            &mut cx.transaction,
+            &cx.service.node,
+        ) {
+            Ok(pinned) => request.trace.pinned = pinned,
+            Err(moved) => request.action = Err(moved),
+        }
+    }
 }
 
 /// PUBSUB and the cluster's CLIENT LIST may take long. They run at the front of the pipeline, where they can yield.

@@ -83,11 +83,19 @@ fn route(
     if let Some(error) = admission_error(cx, &task) {
         return Err(on_not_admitted(cx, continuation, error));
     }
-    if cx.follows_sentinels() && protocol == Protocol::Resp && !is_administration(trace) {
-        task.pin();
-    }
+    pin(cx, &mut task, protocol, trace);
     add_task(cx, task, &continuation);
     Ok(continuation)
+}
+
+/// Keeps the write of a client that would resend it to a new leader from being forwarded there.
+#[inline]
+fn pin(cx: &Context<'_>, task: &mut Task, protocol: Protocol, trace: &Trace) {
+    if trace.pinned.is_some() {
+        task.pin(!cx.session.accepts_replica());
+    } else if cx.follows_sentinels() && protocol == Protocol::Resp && !is_administration(trace) {
+        task.pin(false);
+    }
 }
 
 /// Operators and libraries send these to replicas too.
@@ -111,10 +119,7 @@ fn add_task(cx: &mut Context<'_>, task: Task, continuation: &Continuation) {
 /// Starts a command that has no task.
 fn start_local(cx: &mut Context<'_>, command: Local) -> Result<Continuation, Response> {
     cx.publish_stats();
-    let resumed = local::resume(command, None, cx.service, cx.session.client());
-    if cx.session.client().is_leaving() {
-        cx.input.stop();
-    }
+    let resumed = local::resume(command, None, cx.service);
     Ok(Continuation::Deferred(Box::new(Deferred::Local(resumed?))))
 }
 

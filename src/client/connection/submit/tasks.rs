@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::client::commands::RetryId;
 use crate::client::connection::state::{Context, Continuation, Receivers, linearizable};
 use crate::kv::{Blocking, Dedup, Mutation, Read, Scope, User, Write};
-use crate::node::{Permit, ReadMode, RedisMode, Task};
+use crate::node::{Permit, ReadMode, Task};
 
 #[inline]
 pub(super) fn read_task(cx: &Context<'_>, read: Read, mode: ReadMode) -> Task {
@@ -85,19 +85,21 @@ fn continuation_of(cx: &mut Context<'_>, mutation: &Mutation) -> Continuation {
 
 /// Counts the receivers of a message, as far as that takes no waiting.
 fn count_subscribers(cx: &mut Context<'_>, channel: &Bytes, is_sharded: bool) -> Continuation {
-    let mut receivers = cx.service.node.broker().receivers(channel, is_sharded);
-    let count = receivers.advance();
-    cx.quantum.on_steps(receivers.steps());
-    let is_standalone = cx.service.redis_mode() == RedisMode::Standalone;
-    let count = match count {
-        Poll::Ready(count) if !is_standalone => return Continuation::Publish(count),
-        Poll::Ready(count) => Some(count),
-        Poll::Pending => None,
-    };
-    let mut receivers = Box::new(Receivers::new(channel.clone(), is_sharded));
-    receivers.count = count;
-    if is_standalone {
-        receivers.join(&mut cx.rounds);
+    let (broker, mut receivers) = (
+        cx.service.node.broker(),
+        Receivers::new(channel.clone(), is_sharded),
+    );
+    let mut own = broker.receivers(channel, is_sharded);
+    if let Poll::Ready(count) = own.advance() {
+        receivers.count = Some(count);
     }
-    Continuation::PublishUncounted(receivers)
+    cx.quantum.on_steps(own.steps());
+    if cx.service.counts_all_subscribers(cx.session.client()) {
+        receivers.include_others();
+        receivers.join(&mut cx.rounds, broker);
+    }
+    match receivers.total() {
+        Some(count) => Continuation::Publish(count),
+        None => Continuation::PublishUncounted(Box::new(receivers)),
+    }
 }

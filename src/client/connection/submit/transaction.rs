@@ -9,7 +9,7 @@ use crate::client::connection::state::{
 use crate::client::protocol::reply::Response;
 use crate::client::service::denials::Denial;
 use crate::kv::{Code, Error, Reply, Revisions};
-use crate::node::{RedisMode, Task};
+use crate::node::Task;
 
 /// The messages whose receivers on other members are requested when EXEC starts. The rest follow the commit.
 const EARLY_MESSAGES_MAX: usize = 1024;
@@ -42,7 +42,7 @@ pub(super) fn reject(cx: &mut Context<'_>, error: Error, trace: &Trace, argument
     }
     match trace.command_name() {
         Some("EXEC") => return cx.transaction.on_exec_rejected(error),
-        // The client watches the key on another shard.
+        // The client watches the key on another node.
         Some("WATCH") if error.custom_code() == Some("MOVED") => {}
         Some("WATCH") if arguments > 1 => cx.transaction.on_watch_rejected(),
         Some("SELECT") if select::is_temporary(&error) => cx.input.discard(),
@@ -101,13 +101,17 @@ pub(super) fn route_transaction(
 /// Counts the receivers of each PUBLISH when EXEC starts. By its end, they may have received the message and left.
 /// Counts that would take too long are left until then.
 fn count_receivers(cx: &mut Context<'_>, parts: &mut [(usize, Part)]) {
-    let mut counter = Counter::new(cx.service.node.broker());
+    let broker = cx.service.node.broker();
+    let mut counter = Counter::new(broker);
     let mut messages = 0;
     for (_, part) in parts {
         if let Part::Receivers(receivers) = part {
             counter.attempt(receivers, &mut cx.quantum);
-            if messages < EARLY_MESSAGES_MAX && cx.service.redis_mode() == RedisMode::Standalone {
-                receivers.join(&mut cx.rounds);
+            if cx.service.counts_all_subscribers(cx.session.client()) {
+                receivers.include_others();
+            }
+            if messages < EARLY_MESSAGES_MAX {
+                receivers.join(&mut cx.rounds, broker);
             }
             messages += 1;
         }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::base::limits::PIPELINE_REQUESTS_MAX;
 use crate::client::testing::deliver_at_least_once;
-use crate::kv::{Code, Reply};
+use crate::kv::{Code, Error, Reply};
 use crate::node::{Answer, Outcome, Queue, RedisMode, Stamp, Task, Tasks, stopping};
 
 const LIBRARY: &str = "CLIENT SETINFO LIB-NAME redis-py";
@@ -165,7 +165,7 @@ async fn a_subscription_that_the_node_cannot_accept_closes_the_connection() {
 /// Predis would forget each node that closes.
 #[tokio::test]
 async fn a_loading_node_closes_at_sentinel_only_in_sentinel_mode() {
-    for mode in [RedisMode::Auto, RedisMode::Cluster, RedisMode::Sentinel] {
+    for mode in [RedisMode::Standalone, RedisMode::Cluster, RedisMode::Sentinel] {
         let mut scripted = Scripted::start();
         scripted.service.set_redis_mode(mode);
         let loading = Reply::error(Code::Loading, "wait");
@@ -179,6 +179,28 @@ async fn a_loading_node_closes_at_sentinel_only_in_sentinel_mode() {
         };
         assert_eq!(&reply[..bytes], expected.as_bytes(), "{mode:?}");
     }
+}
+
+#[tokio::test]
+async fn a_read_does_not_overtake_a_write_that_a_former_leader_redirects() {
+    let mut scripted = Scripted::of_library().await;
+    scripted.service.set_redis_mode(RedisMode::Cluster);
+    scripted.service.node.published().set_orders_pipelines();
+    let tasks = scripted
+        .submit(&["SET b 1", "GET b", "DBSIZE"].map(resp).concat())
+        .await;
+    let leader = (crate::raft::NodeId(2), "new:1");
+    scripted.service.node.published().set_other_leader(Some(leader));
+    complete(
+        tasks,
+        &[
+            Reply::error(Code::ReadOnly, Error::NOT_MASTER),
+            Reply::Nil,
+            Reply::Integer(0),
+        ],
+    );
+    let expected = "-MOVED 3300 new:1 -MOVED 3300 new:1 :0";
+    assert_eq!(read_lines(&mut scripted.client, 3).await, expected);
 }
 
 #[tokio::test]
@@ -441,26 +463,4 @@ async fn config_get_on_a_node_that_is_behind_or_has_no_state_leaves_out_the_repl
     }
     scripted.exchange("CONFIG GET maxmemory\n", &[down()]).await;
     assert_eq!(read_line(&mut scripted.client).await, "-CLUSTERDOWN no leader");
-}
-
-#[tokio::test]
-async fn a_connection_with_requests_in_flight_or_buffered_is_no_spare() {
-    let mut scripted = Scripted::of_library().await;
-    let client = scripted.service.clients.get(1).unwrap();
-    let dismiss = async || {
-        client.dismiss_if_idle();
-        while client.redirected.is_signalled() {
-            tokio::task::yield_now().await;
-        }
-    };
-    let stalled = scripted.submit(&["INCR n", "PING"].map(resp).concat()).await;
-    dismiss().await;
-    scripted.client.write_all(b"PING\nPI").await.unwrap();
-    complete(stalled, &[Reply::Integer(1)]);
-    assert_eq!(read_lines(&mut scripted.client, 3).await, ":1 +PONG +PONG");
-    dismiss().await;
-    scripted.client.write_all(b"NG\n").await.unwrap();
-    assert_eq!(read_line(&mut scripted.client).await, "+PONG");
-    client.dismiss_if_idle();
-    assert_eq!(rest(&mut scripted.client).await, "");
 }

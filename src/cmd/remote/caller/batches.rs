@@ -149,15 +149,7 @@ impl Caller {
         if self.addresses.len() > 1 && self.affinity.slots().is_none() {
             return;
         }
-        let request = request!["CLUSTER", "NODES"];
-        let mut reply = self.call(&request).await.ok();
-        if reply.as_ref().is_some_and(|reply| reply.code() == Some(b"ERR")) {
-            // With `redis.mode = "standalone"`, a node lists the members only for a client with this name.
-            self.call(&request!["CLIENT", "SETINFO", "LIB-NAME", "raftline"])
-                .await
-                .ok();
-            reply = self.call(&request).await.ok();
-        }
+        let reply = self.call(&request!["CLUSTER", "NODES"]).await.ok();
         let nodes = reply
             .and_then(|reply| reply.into_bytes().ok())
             .unwrap_or_default();

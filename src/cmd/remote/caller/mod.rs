@@ -7,6 +7,7 @@
 mod attempts;
 mod batches;
 mod commands;
+mod leader;
 mod overdue;
 mod routes;
 mod session;

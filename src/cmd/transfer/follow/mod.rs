@@ -41,7 +41,7 @@ use super::masters::Master;
 use super::redis::{Redis, Url};
 use super::sentinel::SentinelArguments;
 use super::server::{Cluster, Server, databases_with_keys, info_field, info_number, significant_skew_ms};
-use super::settings::{Settings, warn_of_mode};
+use super::settings::Settings;
 use super::tally::keys;
 use crate::cmd::remote::request;
 use crate::cmd::{Failure, NodeArguments, runtime, tell, warn};
@@ -132,7 +132,6 @@ fn examine(
         );
     }
     let routes = Routes::from_iter(databases.into_iter().map(|number| (number, number)));
-    warn_of_mode(&masters, shards)?;
     let mut shards = Vec::from_iter(shards);
     let settings = Settings::read(&mut masters, &routes, &shards, nodes)?;
     settings.report(&mut shards);

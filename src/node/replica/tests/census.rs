@@ -37,6 +37,7 @@ fn a_census_ends_with_the_responses_that_have_arrived_when_the_node_stops() {
     assert_eq!(answer(&mut inbox), None);
     let (replica, effects) = world.nodes.get_mut(&1).unwrap();
     replica.stop(effects);
-    let response = Reply::List(vec![Reply::Integer(3), Reply::Value("response".into())]);
-    assert_eq!(answer(&mut inbox), Some(Reply::List(vec![response])));
+    let pairs = [(2, Reply::Nil), (3, Reply::Value("response".into()))];
+    let pairs = pairs.map(|(id, response)| Reply::List(vec![Reply::Integer(id), response]));
+    assert_eq!(answer(&mut inbox), Some(Reply::List(pairs.into())));
 }

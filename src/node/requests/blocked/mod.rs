@@ -559,7 +559,7 @@ impl Blocked {
             Statement::Read(read) => Task::Read(read, db, User::ANONYMOUS, ReadMode::Quorum),
         };
         if waiter.command.is_pinned {
-            task.pin();
+            task.pin(false);
         }
         self.outgoing.push((id, task));
     }

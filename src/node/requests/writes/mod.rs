@@ -24,7 +24,7 @@
 //! all. The sender and the position in an entry do not affect the state. A leader remembers 4,096 senders.
 //!
 //! Two kinds of write change data only on their own node, while it leads, because their clients resend them to the
-//! next leader: those of a proxy's link, and those that are *pinned* in Sentinel mode.
+//! next leader: those of a proxy's link, and those that are *pinned* in Sentinel or Cluster mode.
 
 mod expiry;
 mod inbound;

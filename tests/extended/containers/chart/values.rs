@@ -250,20 +250,17 @@ fn numbers_and_booleans_in_env_keep_their_spelling() {
 fn the_settings_for_a_rollout_become_variables() {
     let Some(chart) = Chart::new() else { return };
     for (values, expected, grace_s) in [
-        ("replicas: 1", [None, None], 40),
-        ("shards: 1", [Some("10s"), None], 40),
-        ("shards: 2", [Some("10s"), None], 40),
-        ("stopDelaySeconds: 90", [Some("90s"), None], 120),
-        ("shards: 2, clusterUsers: [a, b]", [Some("10s"), Some("a,b")], 40),
-        (
-            "shards: 2, stopDelaySeconds: 0, clusterUsers: []",
-            [None, Some("")],
-            30,
-        ),
+        ("replicas: 1", None, 40),
+        ("shards: 1", Some("10s"), 40),
+        ("stopDelaySeconds: 90", Some("90s"), 120),
+        ("shards: 2, stopDelaySeconds: 0", None, 30),
     ] {
         let objects = chart.render("a", format!("{{{values}}}"));
-        let names = ["RAFTLINE_NODE__STOP_DELAY", "RAFTLINE_SHARD__CLUSTER_USERS"];
-        assert_eq!(names.map(|name| variable(&objects, name)), expected, "{values}");
+        assert_eq!(
+            variable(&objects, "RAFTLINE_NODE__STOP_DELAY"),
+            expected,
+            "{values}"
+        );
         let pod = pod_of(of_kind(&objects, "StatefulSet")[0]).unwrap();
         assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], grace_s);
     }

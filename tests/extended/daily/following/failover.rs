@@ -89,7 +89,7 @@ fn a_sentinel_stands_for_its_master_and_has_its_own_login() {
         &cluster,
         &format!("{import} --dry-run"),
         0,
-        &["not copied: the master's name 'jobs'"],
+        &["not copied: the sentinels of 'jobs'; give all nodes redis.mode"],
     );
     expect(
         &cluster,

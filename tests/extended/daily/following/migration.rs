@@ -208,26 +208,6 @@ fn a_redis_cluster_is_followed_into_shards_through_a_failover() {
 }
 
 #[test]
-fn an_import_from_a_plain_redis_warns_unless_the_nodes_look_like_one() {
-    const WARNING: &str = "redis.mode = \"standalone\"";
-    let Some(source) = start_source(Product::Redis7, &[]) else {
-        return;
-    };
-    let import = procedure(&source).replace("--follow", "");
-    let cluster = start_cluster(1);
-    expect(&cluster, &import, 0, &[WARNING]);
-    let _import = follow(&cluster, &source, 1);
-    wait_for_output(&cluster, WARNING, 1);
-
-    let standalone = start_built(Cluster::builder(1).set("redis", "mode = \"standalone\""));
-    let (_, output) = run(&standalone, 1, &import);
-    assert!(
-        output.contains("imported") && !output.contains(WARNING),
-        "{output}"
-    );
-}
-
-#[test]
 fn the_reported_commands_give_the_cluster_the_settings_of_the_source() {
     let Some(source) = start_source(Product::Redis7, &[]) else {
         return;

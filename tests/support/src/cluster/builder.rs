@@ -58,6 +58,11 @@ impl Builder {
         self
     }
 
+    /// Sets `redis.mode`.
+    pub fn in_mode(self, mode: &str) -> Builder {
+        self.set("redis", &format!("mode = {mode:?}"))
+    }
+
     /// Matches the manual's examples: a cluster named `prod` on 127.0.0.1, with the default segment size.
     pub fn like_the_manual(mut self) -> Builder {
         self.documented = true;

@@ -102,13 +102,6 @@ impl Transaction {
         self.queue.as_ref().is_some_and(|queue| queue.has_failed)
     }
 
-    /// Whether a command has followed MULTI.
-    pub(crate) fn has_commands(&self) -> bool {
-        self.queue
-            .as_ref()
-            .is_some_and(|queue| queue.len > 0 || queue.has_failed)
-    }
-
     pub(crate) fn is_watching(&self) -> bool {
         !self.watched.is_empty()
     }

@@ -58,7 +58,7 @@ impl Part {
     pub(crate) fn is_deferred(&self) -> bool {
         match self {
             Part::Step(_) => true,
-            Part::Receivers(receivers) => !receivers.is_complete(),
+            Part::Receivers(receivers) => receivers.total().is_none(),
             Part::Reply(_) | Part::Time | Part::Describe { .. } => false,
         }
     }
@@ -75,14 +75,10 @@ pub(crate) fn with_parts(reply: Reply, parts: Vec<(usize, Part)>, now: Duration)
                 all.extend(replies.by_ref().take(before));
                 all.extend(match part {
                     Part::Reply(reply) => Some(reply),
-                    Part::Step(_) | Part::Receivers(Receivers { count: None, .. }) => {
-                        Some(err("internal error: the step did not run").into())
-                    }
+                    Part::Step(_) => Some(err("internal error: the step did not run").into()),
                     Part::Time => Some(session::time(now)),
-                    Part::Receivers(Receivers {
-                        count: Some(count), ..
-                    }) => replies.next().map(|reply| match reply {
-                        Reply::Integer(_) => Reply::Integer(count as i64),
+                    Part::Receivers(receivers) => replies.next().map(|reply| match reply {
+                        Reply::Integer(_) => Reply::Integer(receivers.total().unwrap_or(0) as i64),
                         error => error,
                     }),
                     Part::Describe {

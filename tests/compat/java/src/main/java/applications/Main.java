@@ -21,7 +21,7 @@ public final class Main {
     public static void main(String[] arguments) throws Exception {
         haltOnException();
         if (arguments.length < 2) {
-            throw new IllegalArgumentException("usage: single|sentinel|manual|replicas LIBRARY...");
+            throw new IllegalArgumentException("usage: single|sentinel|manual|replicas|cluster LIBRARY...");
         }
         Target target = Target.fromEnvironment(arguments[0]);
         List<Activity> activities = new ArrayList<>();

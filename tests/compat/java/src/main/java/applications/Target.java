@@ -18,7 +18,9 @@ record Target(Mode mode, List<String> nodes, String service) {
         /** The same with the manual's settings. */
         MANUAL,
         /** All nodes as sentinels. The only activity reads from replicas. */
-        REPLICAS
+        REPLICAS,
+        /** All nodes as the seeds of a Cluster client, with default settings. */
+        CLUSTER
     }
 
     static Target fromEnvironment(String name) {

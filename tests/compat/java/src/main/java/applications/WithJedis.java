@@ -8,6 +8,7 @@ import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.JedisPubSub;
 import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.RedisClusterClient;
 import redis.clients.jedis.RedisSentinelClient;
 import redis.clients.jedis.UnifiedJedis;
 
@@ -36,6 +37,9 @@ final class WithJedis {
         List<HostAndPort> nodes = target.nodes().stream().map(HostAndPort::from).toList();
         if (target.mode() == Target.Mode.SINGLE) {
             return RedisClient.create(nodes.get(0));
+        }
+        if (target.mode() == Target.Mode.CLUSTER) {
+            return RedisClusterClient.create(new LinkedHashSet<>(nodes));
         }
         var builder = RedisSentinelClient.builder().masterName(target.service()).sentinels(new LinkedHashSet<>(nodes));
         if (target.mode() == Target.Mode.MANUAL) {

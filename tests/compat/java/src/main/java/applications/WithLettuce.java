@@ -20,6 +20,9 @@ final class WithLettuce {
     }
 
     static List<Activity> activities(Target target) {
+        if (target.mode() == Target.Mode.CLUSTER) {
+            throw new IllegalArgumentException("Spring runs the Cluster client of Lettuce");
+        }
         RedisURI uri = RedisURI.create(target.mode() == Target.Mode.SINGLE
             ? target.urls().get(0)
             : "redis-sentinel://" + String.join(",", target.nodes()) + "#" + target.service());

@@ -39,6 +39,8 @@ final class WithRedisson {
             : new Config();
         if (target.mode() == Target.Mode.SINGLE) {
             config.useSingleServer().setAddress(target.urls().get(0));
+        } else if (target.mode() == Target.Mode.CLUSTER) {
+            config.useClusterServers().setNodeAddresses(target.urls());
         } else {
             config.useSentinelServers().setMasterName(target.service()).setSentinelAddresses(target.urls());
         }

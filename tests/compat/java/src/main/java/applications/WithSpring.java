@@ -55,6 +55,10 @@ final class WithSpring {
         Activity requests = new Requests("spring request", lists::rightPush, key -> lists.range(key, 0, -1));
         Deliveries pops = new Deliveries("spring pop", lists::rightPush);
         pops.consume(() -> pops.receive(lists.leftPop(pops.key(), Duration.ofSeconds(Deliveries.BLOCK_SECONDS))));
+        if (target.mode() == Target.Mode.CLUSTER) {
+            // Spring has no transactions on a Cluster client.
+            return List.of(requests, messages(template), pops, stream(template));
+        }
         return List.of(requests, messages(template), pops, new Transactions(template), stream(template));
     }
 
@@ -77,6 +81,8 @@ final class WithSpring {
         }
         if (target.mode() == Target.Mode.SINGLE) {
             properties.put("spring.data.redis.url", target.urls().get(0));
+        } else if (target.mode() == Target.Mode.CLUSTER) {
+            properties.put("spring.data.redis.cluster.nodes", String.join(",", target.nodes()));
         } else {
             properties.put("spring.data.redis.sentinel.master", target.service());
             properties.put("spring.data.redis.sentinel.nodes", String.join(",", target.nodes()));
