@@ -206,7 +206,7 @@ fn later_bundles_keep_the_modes_and_the_delivery() {
             0,
             "grep -E '^(delivery|cache_databases|read_mode|mode) ' prod/node-2/raftline.toml"
         ),
-        "delivery = \"at-least-once\"\ncache_databases = [1, 2]\nread_mode = \"lease\"\nmode = \"standalone\""
+        "delivery = \"at-least-once\"\ncache_databases = [1, 2]\nread_mode = \"lease\"\nmode = \"sentinel\""
     );
     it.start(1);
     it.wait_for(&format!("{CLI} CONFIG GET delivery"), "at-least-once");

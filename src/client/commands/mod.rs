@@ -32,6 +32,7 @@ mod syntax;
 pub(super) mod tracking;
 mod transaction;
 
+use std::num::NonZeroU16;
 use std::sync::LazyLock;
 
 use crate::base::escape;
@@ -78,14 +79,14 @@ pub(crate) fn specs() -> impl Iterator<Item = &'static CommandSpec> {
     ALL.iter()
 }
 
-/// The index of a command in [`sorted`].
+/// The position of a command in [`sorted`], from 1, so that an `Option` of it is no larger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CommandId(u16);
+pub(crate) struct CommandId(NonZeroU16);
 
 impl CommandId {
     /// As an index.
     pub(crate) fn index(self) -> usize {
-        self.0.into()
+        usize::from(self.0.get() - 1)
     }
 }
 
@@ -107,7 +108,7 @@ pub(crate) fn lookup(name: &[u8]) -> Option<CommandId> {
     /// Indexed by [`bucket`], which leaves few names to compare.
     static BUCKETS: LazyLock<Vec<Vec<(&str, CommandId)>>> = LazyLock::new(|| {
         let mut buckets = vec![Vec::new(); BUCKET_COUNT];
-        for (id, spec) in (0..).map(CommandId).zip(sorted()) {
+        for (id, spec) in (1..).filter_map(NonZeroU16::new).map(CommandId).zip(sorted()) {
             if let Some(ids) = buckets.get_mut(bucket(spec.name.as_bytes())) {
                 ids.push((spec.name, id));
             }
