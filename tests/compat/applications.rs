@@ -241,6 +241,11 @@ fn damage([_, _, outcome]: [&str; 3]) -> bool {
     outcome == "damaged"
 }
 
+/// As in Redis Cluster, a former leader still takes `PUBLISH`, which a library can resend when it leaves that node.
+fn damage_to_keys(problem @ [_, activity, _]: [&str; 3]) -> bool {
+    damage(problem) && activity != "message"
+}
+
 /// After a crash, a library that resends can repeat a write. rueidis never resends one.
 fn damage_without_resending([library, _, outcome]: [&str; 3]) -> bool {
     outcome == "damaged" && library == "rueidis"
@@ -283,7 +288,7 @@ fn cluster_clients_work_in_cluster_mode() {
     {
         cluster.make_leader(cluster.follower());
         applications.recover("transfer");
-        applications.finish(damage);
+        applications.finish(damage_to_keys);
     }
 }
 
@@ -298,7 +303,7 @@ fn twenty_transfers_damage_nothing_by_default_or_in_cluster_mode() {
                 cluster.make_leader(cluster.leader() % 3 + 1);
                 applications.recover("transfer");
             }
-            applications.finish(damage);
+            applications.finish(if mode == "cluster" { damage_to_keys } else { damage });
         }
     };
     transfer(&cluster_in("standalone"), "single", &JAVA);
