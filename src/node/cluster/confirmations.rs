@@ -42,6 +42,9 @@ impl Confirmations {
     pub(crate) fn on_own(&mut self, cx: &mut Context, new: &Confirmation, host: &mut impl Host) {
         self.last_own = receipts(new).fold(self.last_own, u64::max);
         self.on_known(cx, new);
+        if cx.raft.is_leader() && !is_exposed(&cx.store, new) {
+            return;
+        }
         if let Some(other) = witness(cx) {
             send(cx, other, new, host);
         }
@@ -55,8 +58,8 @@ impl Confirmations {
         }
         if cx.raft.is_leader() {
             let is_alone = cx.raft.membership().others(cx.raft.id()).next().is_none();
-            let is_exposed = is_alone && unsettled(&cx.store, new).any(|fate| fate == PopFate::Open);
-            self.log_within(cx, new, if is_exposed { LINGER_ALONE_MS } else { LINGER_MS });
+            let is_urgent = is_alone && is_exposed(&cx.store, new);
+            self.log_within(cx, new, if is_urgent { LINGER_ALONE_MS } else { LINGER_MS });
         }
     }
 
@@ -148,8 +151,13 @@ fn receipts(confirmation: &Confirmation) -> impl Iterator<Item = u64> {
     confirmation.sent.iter().chain(&confirmation.delivered).copied()
 }
 
-fn unsettled(store: &Store, confirmation: &Confirmation) -> impl Iterator<Item = PopFate> {
-    receipts(confirmation).filter_map(|receipt| Some(store.receipt(receipt)?.0))
+/// Whether the loss of this confirmation would return a pop. It does not once the log shows the reply as sent.
+fn is_exposed(store: &Store, confirmation: &Confirmation) -> bool {
+    receipts(confirmation).any(|receipt| {
+        store
+            .receipt(receipt)
+            .is_some_and(|(fate, _)| fate == PopFate::Open)
+    })
 }
 
 fn extend(known: &mut Confirmation, new: &Confirmation) {
