@@ -272,15 +272,20 @@ impl LogLimit {
 
     /// Returns `Some` if the line may be logged, with the number of lines suppressed since the last one.
     pub(crate) fn allow(&self) -> Option<u64> {
+        self.allow_per(LogLimit::LINES, LogLimit::INTERVAL)
+    }
+
+    /// The same with another rate.
+    pub(crate) fn allow_per(&self, lines: u32, interval: Duration) -> Option<u64> {
         let mut state = lock(&self.state);
         let now = Instant::now();
         if state
             .began
-            .is_none_or(|began| now.duration_since(began) >= LogLimit::INTERVAL)
+            .is_none_or(|began| now.duration_since(began) >= interval)
         {
             (state.began, state.lines) = (Some(now), 0);
         }
-        if state.lines == LogLimit::LINES {
+        if state.lines == lines {
             state.suppressed += 1;
             return None;
         }

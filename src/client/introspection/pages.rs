@@ -1,7 +1,7 @@
 //! Replies that are built from the node's status, such as STATUS, RAFT MEMBERS and ROLE.
 
 use std::fmt::Write;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::words::{counted, nonzero};
 use crate::kv::{Error, Reply, integer};
@@ -31,11 +31,7 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
         Page::Role => role(status, service, client).into(),
         Page::Discovery(query) => {
             if let Some(error) = rejection(query, service, client) {
-                if let Some(suppressed) = service.discovery_log.allow() {
-                    // Some libraries hide the error. Others only probe, and go on as plain clients.
-                    let (client, suppressed) = (&client.address, nonzero(suppressed));
-                    tracing::info!(%client, suppressed, reply = %error, "a client has asked for the members");
-                }
+                log_rejection(query, &error, service, client);
                 return error.into();
             }
             let topology = Topology::new(status, &client.local_address);
@@ -73,6 +69,16 @@ pub(super) fn rejection(query: &Discovery, service: &Service, client: &Client) -
             "{text}; for {kind} clients, set redis.mode to \"{mode}\", or use a plain client with the proxy"
         )
     }))
+}
+
+/// Some libraries hide the error. Others only probe, and go on as plain clients, so this is rare.
+fn log_rejection(query: &Discovery, error: &Error, service: &Service, client: &Client) {
+    let [sentinel, cluster] = &service.discovery_logs;
+    let limit = if query.is_sentinel() { sentinel } else { cluster };
+    if let Some(suppressed) = limit.allow_per(1, Duration::from_secs(600)) {
+        let (client, suppressed) = (&client.address, nonzero(suppressed));
+        tracing::info!(%client, suppressed, reply = %error, "a client has asked for the members");
+    }
 }
 
 fn is_direct_tool(client: &Client) -> bool {

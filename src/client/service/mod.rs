@@ -97,7 +97,8 @@ pub struct Service {
     pub(super) watches: Semaphore,
     pub(super) link_log: LogLimit,
     pub(super) misdirected_log: LogLimit,
-    pub(super) discovery_log: LogLimit,
+    /// For the rejections of SENTINEL and of CLUSTER.
+    pub(super) discovery_logs: [LogLimit; 2],
     pub(super) started: Instant,
     pub(super) pauses: pauses::Pauses,
     /// Replaces the system's random numbers in a simulation.
@@ -120,7 +121,7 @@ impl Service {
             watches: Semaphore::new(options.max_connections.div_ceil(2).min(Semaphore::MAX_PERMITS)),
             link_log: LogLimit::default(),
             misdirected_log: LogLimit::default(),
-            discovery_log: LogLimit::default(),
+            discovery_logs: Default::default(),
             settings: settings::Settings::new(&options),
             budget: budget::Budget::new(options.buffered_max_bytes, node.ledger()),
             large_requests: budget::Budget::new(options.buffered_max_bytes / 2, node.ledger()),
