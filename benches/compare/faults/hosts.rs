@@ -217,14 +217,9 @@ impl<'a> Hosts<'a> {
 
     /// The error is the reply that shows what is missing.
     fn healthy_leader(&self) -> Result<usize, String> {
-        let expect = |address: SocketAddr, request: &str, text: &str| {
-            let reply = call(address, request);
-            if reply.contains(text) {
-                Ok(())
-            } else {
-                Err(format!("{address}: {reply}"))
-            }
-        };
+        if self.server != Server::Valkey {
+            return self.healthy_raftline_leader();
+        }
         let request = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {SERVICE}");
         let reply = call(self.sentinels()[0], &request);
         let leader = HOSTS
@@ -233,12 +228,6 @@ impl<'a> Hosts<'a> {
         let (leader, ip) = leader.map(|host| (host, address(host))).ok_or(reply)?;
         for (host, sentinel) in HOSTS.into_iter().zip(self.sentinels()) {
             expect(sentinel, &request, &ip.to_string())?;
-            if self.server != Server::Valkey {
-                // Only a node that has caught up serves a read.
-                expect(sentinel, "SET healthy yes", "OK")?;
-                expect(sentinel, "GET healthy", "yes")?;
-                continue;
-            }
             let role = if host == leader {
                 "connected_slaves:2"
             } else {
@@ -258,6 +247,28 @@ impl<'a> Hosts<'a> {
             )?;
         }
         Ok(leader)
+    }
+
+    fn healthy_raftline_leader(&self) -> Result<usize, String> {
+        let node = |host| SocketAddr::from((address(host), PORT));
+        let leads = |host: &usize| call(node(*host), "INFO raft").contains("raft_role:leader");
+        let leader = HOSTS.into_iter().find(leads).ok_or("no leader")?;
+        expect(node(leader), "SET healthy yes", "OK")?;
+        for host in HOSTS {
+            expect(node(host), "INFO raft", &format!("raft_leader:{leader}"))?;
+            // Only a node that has caught up serves a read.
+            expect(node(host), "GET healthy", "yes")?;
+        }
+        Ok(leader)
+    }
+}
+
+fn expect(address: SocketAddr, request: &str, text: &str) -> Result<(), String> {
+    let reply = call(address, request);
+    if reply.contains(text) {
+        Ok(())
+    } else {
+        Err(format!("{address}: {reply}"))
     }
 }
 
