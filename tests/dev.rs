@@ -178,7 +178,7 @@ fn a_rebuilt_node_is_reported_and_the_printed_restart_command_works() {
     let addresses = [0, 10, 20].map(|offset| format!("127.0.0.1:{}", base_port + offset));
     let export = format!("export RAFTLINE_ADDR={}\n", addresses.join(","));
     assert!(dev.said.contains(&export), "{}", dev.said);
-    assert!(dev.said.contains("Sentinel clients: dev\n"), "{}", dev.said);
+    assert!(!dev.said.contains("Sentinel"), "{}", dev.said);
     assert_eq!(ask(base_port, 0, "SET hello world"), "+OK");
     // A follower accepts it once the other one has caught up, which can be after the first write.
     let rebuilt = wait_for("a follower accepts a rebuild", Duration::from_secs(60), || {

@@ -375,8 +375,11 @@ fn a_feed_outlives_its_node() {
     const COUNT: usize = 60;
     let mut cluster = Cluster::start(3);
     let feeding = cluster.follower();
-    let first = cluster.client_address(feeding);
-    let all = format!("{first},{}", addresses(&cluster));
+    // Without the leader's address, it starts at the first.
+    let followers = [feeding, 6 - feeding - cluster.leader()];
+    let all = followers
+        .map(|id| cluster.client_address(id).to_string())
+        .join(",");
     let mut child = command(&all, &["--timeout", "60s", "FEED", "PREFIX", "k", "FROM", "0"])
         .spawn()
         .unwrap();
@@ -414,7 +417,7 @@ fn a_feed_leaves_an_isolated_node_and_misses_nothing() {
     cluster.whole();
     cluster.proxy().set_cut(node, cluster.ids_without(node), true);
     assert_eq!(cluster.call(leader, "SET missed 1"), Reply::ok());
-    let both = [node, leader].map(|id| cluster.client_address(id).to_string());
+    let both = [node, 6 - node - leader].map(|id| cluster.client_address(id).to_string());
     let mut child = command(&both.join(","), &[]).spawn().unwrap();
     child
         .stdin

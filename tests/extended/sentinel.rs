@@ -203,10 +203,9 @@ fn subscribers_hear_of_failed_members_and_of_the_new_replica() {
     assert_eq!(down_times(&cluster), 0);
 
     cluster.kill_9(3);
-    assert_eq!(
-        next(&mut subscriber),
-        format!("+sdown {}", replica(&cluster, 3, 1))
-    );
+    // The announcements of the first transfer may come late.
+    let down = std::iter::repeat_with(|| next(&mut subscriber)).find(|event| event.starts_with("+sdown"));
+    assert_eq!(down, Some(format!("+sdown {}", replica(&cluster, 3, 1))));
     assert_eq!(down_times(&cluster), 1);
     cluster.restart(3);
     assert_eq!(

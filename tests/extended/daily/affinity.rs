@@ -56,9 +56,9 @@ fn a_waiter_does_not_take_the_lock_of_another_cluster() {
 #[test]
 fn streams_and_load_stay_out_of_another_cluster() {
     let mut cluster = Cluster::start(3).flushed();
-    let (leader, own) = (cluster.leader(), cluster.follower());
-    let other = 6 - leader - own;
-    let [a, b, c] = [own, other, leader].map(|id| cluster.client_address(id));
+    let (own, other) = (cluster.leader(), cluster.follower());
+    let third = 6 - own - other;
+    let [a, b, c] = [own, other, third].map(|id| cluster.client_address(id));
     let tools = [
         "cli FEED PREFIX after FROM 1",
         "cli SUBSCRIBE news",
@@ -84,7 +84,7 @@ fn streams_and_load_stay_out_of_another_cluster() {
     expect(&cluster, &format!("kill -CONT {bench}"), 0, &[]);
     wait_for_output(&cluster, &format!("skipping {b}: {SKIPPED}"), 3);
     cluster.restart(own);
-    assert_eq!(run(&cluster, leader, "raftline cli SET after resumed").1, "OK");
+    assert_eq!(run(&cluster, third, "raftline cli SET after resumed").1, "OK");
     wait_for_output(&cluster, "resumed", 1);
     assert_eq!(cluster.call(other, "DBSIZE"), Reply::Integer(0));
 }

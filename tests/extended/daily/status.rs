@@ -30,7 +30,7 @@ fn a_node_that_is_not_a_member_does_not_judge_the_cluster() {
 
 #[test]
 fn status_follows_the_loss_of_nodes() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::builder(3).in_mode("sentinel").start();
     wait_for_status(
         &cluster,
         0,

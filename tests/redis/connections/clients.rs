@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use support::resp::{Connection, Reply};
 use support::wait::{SOON, wait_for};
 
+use super::NODES;
 use super::scenario::{CLIENTS, Form, Step, args};
 use crate::call;
 use crate::family::Args;
@@ -23,7 +24,7 @@ struct Client {
 pub struct Clients {
     /// One for each node, in a database that scenarios do not use.
     observers: Vec<Connection>,
-    /// One for each node. `PUBLISH` counts those of its own node, as in Redis Cluster.
+    /// One for each node of raftline, and as many on Redis, so that `PUBLISH` counts the same.
     subscribers: Vec<Connection>,
     clients: Vec<Client>,
     /// The clients whose blocking command has had no reply.
@@ -57,7 +58,7 @@ impl Clients {
         };
         Clients {
             observers,
-            subscribers: (0..nodes).map(subscribe).collect(),
+            subscribers: (0..NODES).map(|node| subscribe(node % nodes)).collect(),
             clients: (0..CLIENTS).map(client).collect(),
             waiting: BTreeSet::new(),
         }

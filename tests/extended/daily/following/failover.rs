@@ -6,7 +6,7 @@ use support::process::KillOnDrop;
 
 use super::super::{exit_code, expect, wait_for_output};
 use super::migration::{start_redis_cluster, wait_for_reply};
-use super::{ask, follow, procedure, signal, start_cluster, start_source};
+use super::{ask, follow, procedure, signal, start_built, start_cluster, start_source};
 
 const FORMER: &str = "not safe to switch: the source is a former master";
 
@@ -289,7 +289,7 @@ fn a_master_that_has_missed_its_replacement_in_a_redis_cluster_is_not_safe_to_sw
 
 #[test]
 fn a_node_logs_the_unknown_name_for_which_a_sentinel_client_asks() {
-    let cluster = start_cluster(1);
+    let cluster = start_built(Cluster::builder(1).in_mode("sentinel"));
     let script = "raftline cli SENTINEL GET-MASTER-ADDR-BY-NAME 'my\nmaster'";
     expect(&cluster, script, 0, &[]);
     let lines = cluster.told(1, &["unknown master"]);
