@@ -601,7 +601,7 @@ fn abandon(world: &mut World, id: u64, request: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn pops_that_commit_after_their_timeout_return_in_order() {
+fn unrecorded_pops_that_commit_after_their_timeout_return_in_order() {
     let pops = [
         "LPOP q",
         "RPOP q 3",
@@ -614,6 +614,7 @@ fn pops_that_commit_after_their_timeout_return_in_order() {
     ];
     for id in [1, 2] {
         let mut world = with_queues();
+        world.set_delivery(kv::DeliveryMode::AtMostOnce);
         let before = queues(&mut world);
         for pop in pops {
             let returned = world.machine(3).cx.store.redelivery_counts().redelivered;
@@ -629,6 +630,7 @@ fn pops_that_commit_after_their_timeout_return_in_order() {
 #[ignore = "slow"]
 fn a_return_that_times_out_takes_effect_once() {
     let mut world = with_queues();
+    world.set_delivery(kv::DeliveryMode::AtMostOnce);
     let before = queues(&mut world);
     abandon(&mut world, 2, "LPOP q");
     world.holds_calls = true;

@@ -6,7 +6,7 @@ use crate::kv::{DeliveryKeys, DeliveryMode, SetDelivery};
 const MODES: [DeliveryMode; 2] = [DeliveryMode::AtMostOnce, DeliveryMode::AtLeastOnce];
 
 impl World {
-    pub(super) fn set_delivery(&mut self, mode: DeliveryMode) {
+    pub(in crate::node::replica::tests) fn set_delivery(&mut self, mode: DeliveryMode) {
         let change = SetDelivery {
             mode: Some(mode),
             ..SetDelivery::default()
