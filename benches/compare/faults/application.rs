@@ -36,6 +36,8 @@ pub enum Library {
     Laravel,
     /// `HINCRBY` in redis-py, without a worker
     Counter,
+    /// The same among large values and with a full cache, only behind the proxy
+    Cache,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -55,12 +57,27 @@ impl Library {
             Library::Rq => "rq_jobs.py",
             Library::Laravel => "laravel_jobs.php",
             Library::Counter => "counter.py",
+            Library::Cache => "cache.py",
         }
     }
 
-    /// Jobs per second. RQ forks for each, which costs as much as several jobs of another library.
+    /// The hash in which it counts its jobs, if it has no worker.
+    fn counts_key(self) -> Option<&'static str> {
+        match self {
+            Library::Counter => Some("counts"),
+            Library::Cache => Some("cache-counts"),
+            _ => None,
+        }
+    }
+
+    /// Jobs per second. RQ forks for each, which costs as much as several jobs of another library. So do
+    /// the large replies of the cache.
     fn rate(self) -> u32 {
-        if self == Library::Rq { 2 } else { 10 }
+        if matches!(self, Library::Rq | Library::Cache) {
+            2
+        } else {
+            10
+        }
     }
 }
 
@@ -116,7 +133,7 @@ impl Application {
             jobs: Vec::new(),
             exits: Vec::new(),
             producer: start("producer"),
-            worker: (library != Library::Counter).then(|| start("worker")),
+            worker: library.counts_key().is_none().then(|| start("worker")),
             lines,
         }
     }
@@ -216,8 +233,11 @@ impl Application {
         }
     }
 
-    /// Takes the counter's runs from the server.
+    /// Takes a counter's runs from the server.
     pub fn read_counts(&mut self, server: &mut Connection) {
+        let Some(key) = self.library.counts_key() else {
+            return;
+        };
         call(
             server,
             &[
@@ -229,7 +249,7 @@ impl Application {
                 },
             ],
         );
-        let counts = words(&call(server, &["HGETALL", "counts"]));
+        let counts = words(&call(server, &["HGETALL", key]));
         let numbers = Vec::from_iter(
             counts
                 .split_whitespace()

@@ -172,9 +172,7 @@ impl Record {
         }
         record.drain(|application| !options.check || proxy.is_some() || must_lose_nothing(application));
         for application in &mut record.applications {
-            if application.library == Library::Counter {
-                application.read_counts(&mut hosts.connect());
-            }
+            application.read_counts(&mut hosts.connect());
             application.stop();
         }
         record
@@ -187,9 +185,10 @@ impl Record {
         logs: &Path,
     ) -> Record {
         // The recipes are for direct connections.
-        let kinds = options
-            .kinds()
-            .filter(|(_, settings)| addresses.1.is_none() || *settings == Settings::Defaults);
+        let kinds = options.kinds().filter(|(library, settings)| match addresses.1 {
+            Some(_) => *settings == Settings::Defaults,
+            None => *library != Library::Cache,
+        });
         let mut record = Record {
             applications: kinds
                 .map(|kind| Application::start(kind, installation, addresses, logs))
