@@ -61,11 +61,20 @@ pub(crate) const ASSUMED_REPLY_BYTES: usize = LARGE_BYTES / 2;
 /// The input that is buffered for a client that sends a whole pipeline before it reads.
 pub(crate) const READ_AHEAD_MAX_BYTES: usize = 64 << 20;
 
-/// The replies that a node keeps for the clients of proxies, and likewise the messages.
-pub(crate) const JOURNAL_MAX_BYTES: usize = 16 << 20;
+/// The usual size of the replies that a node keeps for the clients of proxies, and the limit on the messages.
+pub(crate) const JOURNAL_BYTES: usize = 16 << 20;
 
-/// The longest reply that survives a failover behind a proxy.
-pub(crate) const RECORD_MAX_BYTES: usize = 1 << 20;
+/// The limit on those replies while proxies have yet to acknowledge them.
+pub(crate) const JOURNAL_MAX_BYTES: usize = 512 << 20;
+
+/// The elements of a reply that a node keeps. It copies their list on the event loop.
+pub(crate) const RECORD_ELEMENTS_MAX: usize = 1_000_000;
+
+/// The unacknowledged requests of a proxy's client before a write, while the journal exceeds its usual size.
+pub(crate) const UNACKNOWLEDGED_MAX: u64 = 16;
+
+/// The unanswered input that a proxy keeps for a client, and likewise the output that lacks its checkpoint.
+pub(crate) const PROXY_HELD_MAX_BYTES: usize = REQUEST_MAX_BYTES + (1 << 20);
 
 /// The largest state of a client that a proxy keeps, such as its subscriptions.
 pub(crate) const PROXY_STATE_MAX_BYTES: usize = 32 << 20;
@@ -73,8 +82,8 @@ pub(crate) const PROXY_STATE_MAX_BYTES: usize = 32 << 20;
 /// How long a proxy lets a client wait for a leader.
 pub(crate) const PROXY_PATIENCE_MS: u64 = 15_000;
 
-/// How long a recorded pop waits for a link that is silent or lost. It leaves TCP the time to resend after an outage
-/// that the proxy has waited out.
+/// How long a recorded pop or a reply waits for a link that is silent or lost. It leaves TCP the time to resend after
+/// an outage that the proxy has waited out.
 pub(crate) const LINKED_POP_MS: u64 = 2 * PROXY_PATIENCE_MS;
 
 /// The maximum size of the writes that wait to reach the leader.

@@ -6,6 +6,7 @@ pub(crate) mod blocks;
 pub(crate) mod copies;
 pub(crate) mod counter;
 pub(crate) mod defragment;
+pub(crate) mod discard;
 pub mod escape;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;

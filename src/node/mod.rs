@@ -46,7 +46,7 @@ pub(crate) use api::{Answers, HeldView, Member, MemberProgress, Role, Stage, Sta
 pub(crate) use api::{
     Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Protection, RedisMode, Rescue, Resources,
 };
-pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, pending_discards, scan_cursor};
+pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
 pub(crate) use cluster::{Replication, ShardMap, is_announcement, uncovered};
 pub use context::{APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, SnapshotEvent};
@@ -58,7 +58,7 @@ pub(crate) use feeds::{
     Broker, CallCounts, CommandTable, Delivery, Invalidation, Invalidations, Missed, Registration, Renames,
     StaleReader, Subscription, TopicKind, TopicQuery,
 };
-pub(crate) use links::{OpenLink, Recovered};
+pub(crate) use links::{Kept, OpenLink, Recovered};
 pub use membership::{JoinAction, Joining};
 pub(crate) use memory::{
     Account, Ledger, Limit, MemoryState, Recency, Reservation, eviction_target, max_memory_for,

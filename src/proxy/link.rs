@@ -51,8 +51,8 @@ pub(super) struct Link {
     pub(super) is_serving: bool,
     pub(super) window: usize,
     pub(super) incoming: BytesMut,
-    pub(super) outgoing: Buffer,
-    pub(super) held: BytesMut,
+    pub(super) outgoing: BytesMut,
+    pub(super) held: Buffer,
     /// Where its output starts in all that the client gets.
     pub(super) output_start: u64,
     pub(super) owes_report: bool,
@@ -83,7 +83,7 @@ impl Link {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.incoming.len() + self.outgoing.len() + self.held.len() + self.state.len()
+        self.incoming.len() + self.outgoing.len() + self.held.allocated_bytes() + self.state.len()
     }
 
     /// Sends what the window allows. With `is_complete`, no further input will come.

@@ -6,7 +6,7 @@
 //! | `discovery` | Which node leads, from what the nodes announce |
 //! | `relay` | One client: its buffers, and when it gets a link or is closed |
 //! | `link`, `saved` | The frames of one link, and what the next would resume from |
-//! | `runtime` | Sockets, timers and counters |
+//! | `runtime` | Sockets, timers and counters; the clients' turns for memory and for resuming |
 //!
 //! All but `runtime` take bytes and the time, and return actions, so the simulator runs them unchanged.
 //!
@@ -23,13 +23,13 @@
 //! - a *floor*: a committed index below every entry of an unanswered request.
 //!
 //! A client that waits or listens gets one each second. For an idle client, the watch raises the floor. The proxy
-//! acknowledges the checkpoints that it has received.
+//! acknowledges the checkpoints that it has received. Between large replies, a node sends one after each.
 //!
 //! **3. Each entry of a link has a note**, with the token's hash, the request's number and the last acknowledgement.
 //! Notes never affect the state. Every node records the replies to these entries in its *journal*, also while it
-//! replays its log. A note frees the acknowledged records of its client. The journal knows the index after which it is
-//! complete. Snapshots and unreadable notes raise that for all clients, and an eviction for those in one of 4,096 hash
-//! buckets.
+//! replays its log. A note frees the acknowledged records of its client, and the leader's *release* those of clients
+//! that have stopped writing. The journal knows the index after which it is complete. Snapshots and unreadable notes
+//! raise that for all clients, and an eviction for those in one of 4,096 hash buckets.
 //!
 //! **4. A new link first settles the old ones.** The leader closes the token's other link, applies its log to the
 //! present end, and has a quorum confirm that it leads. It restores the state, and checks the password and permissions
@@ -51,8 +51,10 @@
 //! - Acknowledged, or concerning only the connection.
 //! - A non-blocking write that takes an entry. Only one that arrives alone, with everything acknowledged, may skip the
 //!   log.
-//! - A plain read that a note carries. Every node runs it for its journal, just before that entry.
+//! - A plain read that a note carries. Every node runs it for its journal, just before that entry. For a costly
+//!   one, it keeps the keys instead, which shares their memory.
 //!
+//! While the journal is above its usual size, a write also waits until its client has few unacknowledged requests.
 //! A client that sends one request at a time never waits, and its notes carry nothing.
 //!
 //! **6. A lost link returns no pop**, because the journal may deliver it. An open link judges delivery by the send

@@ -3,15 +3,13 @@
 //! The caller moves bytes between the relay and two sockets, the client's and the link's. After each such event, after
 //! a change of the leader and at [`Relay::deadline_ms`], it calls [`Relay::advance`] until that returns `None`.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::buffer::Buffer;
 use super::discovery::{Leader, Outage};
 use super::link::{Link, LinkError, take_frame};
 use super::saved::Saved;
-use crate::base::limits::{
-    ALLOWANCE_BYTES, PROXY_PATIENCE_MS, PROXY_STATE_MAX_BYTES, READ_AHEAD_MAX_BYTES, RECORD_MAX_BYTES,
-};
+use crate::base::limits::{ALLOWANCE_BYTES, PROXY_HELD_MAX_BYTES, PROXY_PATIENCE_MS, PROXY_STATE_MAX_BYTES};
 use crate::net::SendQueue;
 use crate::wire::link::{Doubt, Members, Opening, Report, TOKEN_BYTES, ToProxy, WINDOW_BYTES};
 
@@ -23,11 +21,14 @@ const CLOSING_MAX_MS: u64 = 2000;
 const RETRY_MIN_MS: u64 = 5;
 const RETRY_MAX_MS: u64 = 200;
 
-/// Idle clients resume after the others, at some point in this time.
-const IDLE_DELAY_MS: std::ops::Range<u64> = 250..2250;
+/// Idle clients resume this long after the others.
+const IDLE_DELAY_MS: u64 = 250;
 
 /// The input that is read before the link takes it.
 const BUFFERED_BYTES: usize = 256 << 10;
+
+/// The output that is received before the client takes it.
+pub(super) const OUTPUT_BYTES: usize = 1 << 20;
 
 /// What the caller must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +54,7 @@ pub enum Close {
     CannotResume,
     /// The client has waited too long for a link.
     NoLeader,
-    /// The client reads nothing, although its buffer or the proxy's memory is full.
+    /// The client reads nothing, although its buffer is full or the proxy's memory is scarce.
     Stalled,
 }
 
@@ -63,6 +64,17 @@ pub(super) enum Notice {
     Resumed,
     Doubt(Doubt),
     Members(Box<Members>),
+}
+
+/// What the memory of all clients together means for one of them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Room {
+    /// Whether it is over half full. A client must then read its output.
+    pub(super) is_scarce: bool,
+    /// Whether another client has the turn to use the rest. This one then waits beyond a small allowance.
+    pub(super) lacks_turn: bool,
+    /// Whether it is full. A client then stays within that allowance, and streams.
+    pub(super) is_full: bool,
 }
 
 /// Limits how long a condition may hold without a break.
@@ -87,6 +99,8 @@ pub struct Relay {
     /// What the client may have, after the `written_bytes` that it has.
     output: Buffer,
     written_bytes: u64,
+    /// The length with which the output has last started. The link replaces what the client takes of that.
+    batch_bytes: usize,
     has_input_ended: bool,
     is_client_gone: bool,
     has_closed_in_order: bool,
@@ -96,8 +110,7 @@ pub struct Relay {
     /// Whether its unanswered input has met a lost link or an outage, and no link has served it since.
     is_delayed: bool,
     close: Option<Close>,
-    /// Whether all clients together hold too much. This one then stays within a small allowance, and streams.
-    pub(super) is_tight: bool,
+    pub(super) room: Room,
     /// The links that were lost since the last checkpoint, and the term of the latest.
     failures: usize,
     lost_term: u64,
@@ -121,7 +134,25 @@ impl Relay {
 
     /// The approximate size of its buffers.
     pub(super) fn bytes(&self) -> usize {
-        self.saved.bytes() + self.output.len() + self.link.as_deref().map_or(0, Link::bytes)
+        self.saved.bytes() + self.output.allocated_bytes() + self.link.as_deref().map_or(0, Link::bytes)
+    }
+
+    /// Whether its unanswered input or its held output exceeds the allowance. The next checkpoint may free both.
+    pub(super) fn needs_turn(&self) -> bool {
+        let is_large = |link: &Link| self.saved.input_bytes().max(link.held.len()) >= ALLOWANCE_BYTES;
+        self.link
+            .as_deref()
+            .is_some_and(|link| link.is_serving && is_large(link))
+    }
+
+    /// Whether nothing depends on its next link yet.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.saved.is_waiting() && !self.has_input_ended && !self.saved.checkpoint().has_pops
+    }
+
+    /// Whether it has a link that the node has yet to restore.
+    pub(super) fn is_opening(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| !link.is_serving)
     }
 
     /// Whether the caller should read from the client. Many clients send a whole pipeline before they read, and the
@@ -132,7 +163,9 @@ impl Relay {
             .as_ref()
             .filter(|link| link.is_serving && self.output.is_empty());
         let is_ahead = serving.is_some_and(|link| self.saved.end() - link.offset >= BUFFERED_BYTES as u64);
-        !self.has_input_ended && (self.close.is_some() || !is_ahead && !self.is_input_full())
+        let is_paused =
+            self.room.lacks_turn && self.needs_turn() && self.saved.input_bytes() >= ALLOWANCE_BYTES;
+        !self.has_input_ended && (self.close.is_some() || !is_ahead && !is_paused && !self.is_input_full())
     }
 
     /// Takes bytes from the client.
@@ -164,9 +197,9 @@ impl Relay {
         }
     }
 
-    /// What the caller should write to the client.
+    /// What the caller should write to the client next.
     pub fn output(&self) -> &[u8] {
-        &self.output
+        self.output.chunk_at(0)
     }
 
     /// The client's socket has taken this much of the output.
@@ -202,7 +235,10 @@ impl Relay {
     /// The link's socket has taken this much of the frames.
     pub fn on_sent(&mut self, bytes: usize) {
         if let Some(link) = &mut self.link {
-            link.outgoing.consume(bytes);
+            link.outgoing.advance(bytes.min(link.outgoing.len()));
+            if link.outgoing.is_empty() {
+                link.outgoing = BytesMut::new();
+            }
         }
     }
 
@@ -210,9 +246,10 @@ impl Relay {
     /// client.
     pub fn wants_frames(&self) -> bool {
         let is_opening = |link: &Link| !link.is_serving && !self.saved.is_overtaken;
+        let is_paused = |link: &Link| self.room.lacks_turn && link.held.len() >= ALLOWANCE_BYTES;
         self.link
             .as_ref()
-            .is_some_and(|link| is_opening(link) || !self.is_output_full(link))
+            .is_some_and(|link| is_opening(link) || !self.is_output_full(link) && !is_paused(link))
     }
 
     /// Takes bytes from the link.
@@ -307,12 +344,13 @@ impl Relay {
     }
 
     fn limit(&self, bytes: usize) -> usize {
-        if self.is_tight { ALLOWANCE_BYTES } else { bytes }
+        if self.room.is_full { ALLOWANCE_BYTES } else { bytes }
     }
 
     /// The held output counts too, so that the node sees a slow reader progress at its own pace.
     fn is_output_full(&self, link: &Link) -> bool {
-        !self.output.is_empty() && self.output.len() + link.held.len() >= self.limit(RECORD_MAX_BYTES)
+        let max_bytes = self.limit(OUTPUT_BYTES).max(self.batch_bytes);
+        !self.output.is_empty() && self.output.len() + link.held.len() >= max_bytes
     }
 
     /// Whether its library may have sent the same requests again. A close cannot be seen behind a full buffer.
@@ -321,7 +359,7 @@ impl Relay {
     }
 
     fn is_input_full(&self) -> bool {
-        self.saved.input_bytes() >= self.limit(READ_AHEAD_MAX_BYTES)
+        self.saved.input_bytes() >= self.limit(PROXY_HELD_MAX_BYTES)
     }
 
     fn receive(&mut self, link: &mut Link, now_ms: u64) -> Result<(), LinkError> {
@@ -340,7 +378,7 @@ impl Relay {
         self.notices
             .extend(frame.doubt.map(|_| Notice::Doubt(frame.doubt())));
         self.notices.extend(frame.members.map(Notice::Members));
-        link.held.extend_from_slice(&frame.output);
+        link.held.push(&frame.output);
         for change in &frame.changes {
             self.saved.on_change(change, self.limit(PROXY_STATE_MAX_BYTES));
         }
@@ -356,7 +394,7 @@ impl Relay {
                 (link.deadline_ms, self.failures, self.is_delayed) = (None, 0, false);
                 self.notices.extend(link.is_resumption.then_some(Notice::Resumed));
             }
-        } else if self.saved.is_overtaken || link.held.len() > self.limit(RECORD_MAX_BYTES) {
+        } else if !self.saved.can_resume() || link.held.len() > self.limit(PROXY_HELD_MAX_BYTES) {
             self.saved.is_overtaken = true;
             self.release(link);
         }
@@ -374,25 +412,28 @@ impl Relay {
     }
 
     fn release(&mut self, link: &mut Link) {
-        let output = std::mem::take(&mut link.held);
-        self.has_dropped_output |= !output.is_empty() && (self.is_client_gone || self.has_closed_in_order);
-        match self.is_client_gone {
-            true => link.owes_report |= !output.is_empty(),
-            false => self.output.unsplit(output),
+        let has_output = !link.held.is_empty();
+        self.has_dropped_output |= has_output && (self.is_client_gone || self.has_closed_in_order);
+        if self.is_client_gone {
+            link.owes_report |= has_output;
+            link.held = Buffer::default();
+        } else if self.output.is_empty() {
+            self.batch_bytes = link.held.len();
         }
+        self.output.append(&mut link.held);
     }
 
     /// Ends the connection. Only a client none of whose input was sent gets the error, because it says that nothing
     /// has run, and a library takes it for a reply.
     fn reject(&mut self, close: Close, error: &str) {
         if self.close.replace(close).is_none() && !self.saved.has_sent() && !self.is_client_gone {
-            self.output.extend_from_slice(format!("-{error}\r\n").as_bytes());
+            self.output.push(format!("-{error}\r\n").as_bytes());
         }
     }
 
     fn limit_stall(&mut self, now_ms: u64) {
         let is_stalled = !self.output.is_empty()
-            && (self.is_tight || self.is_input_full() || self.close.is_some() || self.has_input_ended);
+            && (self.room.is_scarce || self.is_input_full() || self.close.is_some() || self.has_input_ended);
         if self.stalled.is_exhausted(is_stalled, now_ms) {
             self.close.get_or_insert(Close::Stalled);
             self.on_client_gone();
@@ -426,14 +467,9 @@ impl Relay {
     }
 
     fn dial_if_due(&mut self, now_ms: u64, leader: Leader) -> Option<Step> {
-        let [first, second, ..] = self.token;
         let delay_ms = match self.failures {
             0 => 0,
-            _ if !self.saved.is_waiting() && !self.has_input_ended => {
-                IDLE_DELAY_MS.start
-                    + u64::from(u16::from_le_bytes([first, second]))
-                        % (IDLE_DELAY_MS.end - IDLE_DELAY_MS.start)
-            }
+            _ if !self.saved.is_waiting() && !self.has_input_ended => IDLE_DELAY_MS,
             _ if leader.term != self.lost_term => 0,
             failures => (RETRY_MIN_MS << (failures - 1).min(8)).min(RETRY_MAX_MS),
         };

@@ -45,7 +45,7 @@ impl Saved {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.input.len() + self.state_bytes + self.checkpoint.position.len()
+        self.input.allocated_bytes() + self.state_bytes + self.checkpoint.position.len()
     }
 
     pub(super) fn has_unanswered(&self) -> bool {
@@ -63,15 +63,12 @@ impl Saved {
     }
 
     pub(super) fn push(&mut self, input: &[u8]) {
-        self.input.extend_from_slice(input);
+        self.input.push(input);
     }
 
-    /// Returns input from `offset`, which it advances.
+    /// Returns some of the input from `offset`, which it advances.
     pub(super) fn send(&mut self, offset: &mut u64, max_bytes: usize) -> Bytes {
-        let rest = self
-            .input
-            .get((*offset - self.start) as usize..)
-            .unwrap_or_default();
+        let rest = self.input.chunk_at((*offset - self.start) as usize);
         let part = rest.get(..max_bytes).unwrap_or(rest);
         *offset += part.len() as u64;
         self.sent = self.sent.max(*offset);

@@ -2,9 +2,9 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::buffer::Buffer;
+use super::relay::{OUTPUT_BYTES, Room};
 use super::{Close, Discovery, Leader, Outage, Relay, Step};
-use crate::base::limits::{ALLOWANCE_BYTES, PROXY_PATIENCE_MS, RECORD_MAX_BYTES};
+use crate::base::limits::{ALLOWANCE_BYTES, PROXY_HELD_MAX_BYTES, PROXY_PATIENCE_MS};
 use crate::base::rng::Rng;
 use crate::net::SendQueue;
 use crate::wire::link::{
@@ -13,6 +13,11 @@ use crate::wire::link::{
 
 const REQUEST: &[u8] = b"INCR n\n";
 const NO_LEADER: Result<Leader, Outage> = Err(Outage::NoLeader);
+const FULL: Room = Room {
+    is_scarce: true,
+    lacks_turn: false,
+    is_full: true,
+};
 
 fn leader(term: u64) -> Leader {
     Leader {
@@ -81,13 +86,16 @@ fn output_without_a_checkpoint_is_dropped_and_the_floor_stays() {
 }
 
 #[test]
-fn a_reply_that_has_begun_to_stream_cannot_resume() {
+fn only_a_reply_beyond_the_largest_value_streams_and_cannot_resume() {
     let mut relay = in_flight();
-    receive(&mut relay, |frame| {
-        frame.output = vec![0; RECORD_MAX_BYTES + 1].into()
-    });
+    for _ in 0..PROXY_HELD_MAX_BYTES >> 20 {
+        receive(&mut relay, |frame| frame.output = vec![0; 1 << 20].into());
+    }
+    assert!(relay.wants_frames() && relay.output().is_empty());
+    assert_eq!(relay.bytes() >> 20, PROXY_HELD_MAX_BYTES >> 20);
+    receive(&mut relay, |frame| frame.output = vec![0].into());
     assert!(!relay.wants_frames());
-    relay.on_written(RECORD_MAX_BYTES + 1);
+    relay.on_written(PROXY_HELD_MAX_BYTES + 1);
     assert_eq!(
         steps(&mut relay, 0, Ok(leader(2))),
         [Step::HangUp, Step::Finish(Close::CannotResume)]
@@ -118,7 +126,7 @@ fn a_long_outage_gives_an_error_only_if_nothing_was_sent() {
 #[test]
 fn a_client_that_never_reads_is_closed_in_bounded_memory() {
     let mut relay = in_flight();
-    relay.is_tight = true;
+    relay.room = FULL;
     receive(&mut relay, |frame| {
         frame.output = vec![0; ALLOWANCE_BYTES + 1].into()
     });
@@ -190,7 +198,7 @@ fn a_proxy_that_stops_during_a_failover_resumes_only_the_requests_in_flight() {
 fn the_node_hears_of_a_slow_readers_progress() {
     let mut relay = in_flight();
     receive(&mut relay, |frame| {
-        frame.output = vec![0; RECORD_MAX_BYTES + 1].into()
+        (frame.output, frame.checkpoint) = (vec![0; 3 * OUTPUT_BYTES].into(), Some(Checkpoint::default()))
     });
     for round in 1..=3 {
         relay.on_written(1000);
@@ -228,7 +236,7 @@ fn only_output_that_precedes_a_reset_can_have_been_read_without_an_acknowledgeme
 fn a_client_whose_close_would_be_hidden_does_not_resume() {
     let mut relay = in_flight();
     relay.on_link_lost();
-    relay.is_tight = true;
+    relay.room = FULL;
     relay.on_input(&[b'\n'; ALLOWANCE_BYTES]);
     assert_eq!(
         steps(&mut relay, 0, Ok(leader(2))),
@@ -237,11 +245,15 @@ fn a_client_whose_close_would_be_hidden_does_not_resume() {
 }
 
 #[test]
-fn a_small_rest_does_not_keep_a_large_buffer() {
-    let mut buffer = Buffer::default();
-    buffer.resize(1 << 20, 0);
-    (0..1023).for_each(|_| buffer.consume(1024));
-    assert!(buffer.len() == 1024 && !buffer.try_reclaim(4096));
+fn a_client_without_the_turn_waits_beyond_its_allowance_unless_its_link_is_lost() {
+    let mut relay = in_flight();
+    relay.room.lacks_turn = true;
+    assert!(relay.wants_input() && relay.wants_frames() && !relay.needs_turn());
+    receive(&mut relay, |frame| frame.output = vec![0; ALLOWANCE_BYTES].into());
+    relay.on_input(&[b'\n'; ALLOWANCE_BYTES]);
+    assert!(!relay.wants_input() && !relay.wants_frames() && relay.output().is_empty());
+    assert_eq!(steps(&mut relay, 0, Ok(leader(2))), [Step::HangUp, Step::Dial(1)]);
+    assert!(relay.wants_input() && relay.wants_frames());
 }
 
 #[test]

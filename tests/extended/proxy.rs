@@ -1,6 +1,7 @@
 //! `raftline proxy` on real sockets. The simulation has the races between links and leaders.
 
 mod failovers;
+mod large_values;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -91,15 +92,6 @@ fn a_pipeline_may_be_sent_whole_before_any_reply_is_read() {
     let expected = String::from_iter((1..=1000).map(|n| format!("+OK\r\n+{value}\r\n:{n}\r\n")));
     assert!(exchange(proxy.address, input.as_bytes()) == expected.as_bytes());
     proxy.await_page("/metrics", "raftline_proxy_buffered_bytes 0\n");
-}
-
-#[test]
-fn a_proxy_that_is_short_of_memory_streams_large_values() {
-    let cluster = Cluster::start(1);
-    let proxy = Sidecar::start(&cluster.addresses(), &["--max-buffered", "1MiB"]).ready();
-    let (mut client, value) = (proxy.client(), "v".repeat(5 << 20));
-    assert_eq!(client.call(&format!("SET k {value}")).unwrap(), Reply::ok());
-    assert!(client.call("GET k").unwrap() == Reply::text(value));
 }
 
 #[test]

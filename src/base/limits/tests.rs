@@ -74,12 +74,15 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("Passwords per user | # |", PASSWORDS_MAX),
     ("command rules per user | # |", USER_RULES_MAX),
     ("Size of one user | $", USER_MAX_BYTES),
-    ("reply or batch | $", RECORD_MAX_BYTES),
-    ("input of a client | $", READ_AHEAD_MAX_BYTES),
+    ("| One reply | $", PROXY_HELD_MAX_BYTES),
+    ("input of a client | $", PROXY_HELD_MAX_BYTES),
     ("other state | $", PROXY_STATE_MAX_BYTES),
     ("three falls to $", ALLOWANCE_BYTES),
     ("unread for # seconds", PROXY_PATIENCE_MS / 1000),
-    ("Journal of replies, per node | $", JOURNAL_MAX_BYTES),
+    ("Journal of replies, per node | $", JOURNAL_BYTES),
+    ("after # unacknowledged", UNACKNOWLEDGED_MAX),
+    ("replies in that journal | $", JOURNAL_MAX_BYTES),
+    ("reply to a write, in that journal | # elements", RECORD_ELEMENTS_MAX),
 };
 
 fn count(figure: u64) -> String {

@@ -94,7 +94,10 @@ fn attach(cx: &mut Context<'_>, link: &Accepted, position: Position) {
         .journal()
         .recover(link.id.token, last.answered, last.floor);
     let anchor = decode_reply(position.anchor).map_or_else(|_| OnceLock::new(), OnceLock::from);
-    link.pipe.lock().acknowledged = last.answered;
+    let resent = Resent::new(opening.sent, recovered);
+    let mut pipe = link.pipe.lock();
+    (pipe.acknowledged, pipe.recorded_end) = (last.answered, resent.records_end);
+    drop(pipe);
     cx.pipeline.start_at(first);
     let pops = cx.service.node.links().journal().pops_of(link.id.token);
     cx.deliveries.on_linked(pops, last.answered);
@@ -113,12 +116,13 @@ fn attach(cx: &mut Context<'_>, link: &Accepted, position: Position) {
         points: Default::default(),
         first_point: first,
         class: Class::Connection,
-        resent: Resent::new(opening.sent, recovered),
+        resent,
         unacknowledged: Unacknowledged::default(),
         saved: Saved::restored(cx.transaction.watched().len()),
         wait: position.waited_ms.map(|ms| WaitSoFar {
             number: last.answered,
             waited: (ms.saturating_add(opening.age_ms), link.opened_at),
+            needs_anchor: false,
             anchor: Arc::new(anchor),
         }),
         last,

@@ -4,8 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::base::discard::pending_discards;
 use crate::kv::{DatabaseSize, DbIndex};
-use crate::node::{Status, TopicKind, pending_discards};
+use crate::node::{Status, TopicKind};
 
 use super::memory::{info_fields, max_memory, part_bytes};
 use super::pages::{last_save, leader_address, replicas_shown};

@@ -74,7 +74,7 @@ fn metrics(proxy: &Arc<Proxy>) -> Metrics {
     metrics.gauge(
         "proxy_buffered_bytes",
         "Requests, replies and states that the proxy holds",
-        of(proxy, |proxy| proxy.counts().buffered_bytes as u64),
+        of(proxy, |proxy| proxy.memory.bytes() as u64),
     );
     metrics.counter(
         "proxy_rejected_clients",

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Failure, address_or_path, runtime};
 use crate::base::address::{is_address, is_socket_path};
+use crate::base::platform::available_memory_bytes;
 use crate::base::units::parse_size;
 use crate::config::{Log, LogFormat};
 use crate::logging::Logging;
@@ -25,7 +26,7 @@ use crate::systemd::Systemd;
 const RESERVED_FILES: usize = 128;
 
 const CLIENTS_DEFAULT: u32 = 10_000;
-const BUFFERED_DEFAULT_BYTES: usize = 256 << 20;
+const BUFFERED_DEFAULT_MAX_BYTES: u64 = 256 << 20;
 
 /// Arguments of `raftline proxy`.
 #[derive(Debug, Args)]
@@ -66,8 +67,8 @@ pub(super) struct Arguments {
     /// Maximum number of clients
     #[arg(long, value_name = "N", default_value_t = CLIENTS_DEFAULT, value_parser = value_parser!(u32).range(1..))]
     max_clients: u32,
-    /// Memory for the requests and replies of all clients; beyond it, large ones do not survive a failover, and
-    /// clients that read nothing for 15 s are closed [default: 256MiB]
+    /// Memory for the requests and replies of all clients; near it, large ones take turns [default: 256MiB, or half
+    /// of the container's memory if that is less]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_buffered: Option<usize>,
     /// A level such as debug, or a filter
@@ -99,8 +100,14 @@ pub(super) fn default_options(nodes: Vec<String>) -> Options {
         nodes,
         tls: None,
         max_clients: client_limit(CLIENTS_DEFAULT),
-        max_buffered_bytes: BUFFERED_DEFAULT_BYTES,
+        max_buffered_bytes: default_max_buffered(),
     }
+}
+
+/// The other half of the memory is for the connections themselves, and for their buffers in the kernel.
+fn default_max_buffered() -> usize {
+    let half = available_memory_bytes().map_or(u64::MAX, |bytes| bytes / 2);
+    half.min(BUFFERED_DEFAULT_MAX_BYTES) as usize
 }
 
 /// Raises the limit on open files, and returns how many of the `wanted` clients it allows.
@@ -131,7 +138,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         nodes: arguments.addr.clone(),
         tls: tls.transpose().map_err(Failure::usage)?,
         max_clients: client_limit(arguments.max_clients),
-        max_buffered_bytes: arguments.max_buffered.unwrap_or(BUFFERED_DEFAULT_BYTES),
+        max_buffered_bytes: arguments.max_buffered.unwrap_or_else(default_max_buffered),
     });
     let runtime = runtime()?;
     let served = runtime.block_on(serve(arguments, Arc::new(proxy)));

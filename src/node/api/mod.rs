@@ -30,6 +30,5 @@ pub use stages::Stamp;
 pub(crate) use stages::{Stage, Stages, WriteTimings};
 pub(crate) use status::{Member, MemberProgress, Role, Status, Versions};
 pub(crate) use task::{InFlight, Task, Tasks, TrackedReads};
-pub(crate) use views::{HeldView, discard};
-pub(crate) use views::{Views, pending_discards};
+pub(crate) use views::{HeldView, Views};
 pub(crate) use withdrawal::{Presence, Silence, Withdrawal, abandoned_write};

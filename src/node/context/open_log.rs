@@ -33,6 +33,13 @@ impl<'a> OpenLog<'a> {
         self.propose_encoded(entry)
     }
 
+    /// Appends an entry that frees the acknowledged records of these clients in every journal.
+    pub(crate) fn propose_release(&mut self, clients: &[(u128, u64)]) -> Result<EntryId, ProposeError> {
+        let time_ms = self.time_ms();
+        let entry = self.entries.encode_release(time_ms, clients);
+        self.propose_encoded(entry)
+    }
+
     pub(crate) fn propose_control(&mut self, control: &Control) -> Result<EntryId, ProposeError> {
         let time_ms = match control {
             // A new leader has yet to compare the clocks. Two restores of one backup also write the same entry.

@@ -16,7 +16,7 @@ use super::patterns::{Pattern, Patterns, Search};
 use super::topics::{TopicKind, lookup_steps};
 use crate::base::gaps::{Bucket, Gaps};
 use crate::base::glob::Steps;
-use crate::base::limits::JOURNAL_MAX_BYTES;
+use crate::base::limits::JOURNAL_BYTES;
 use crate::wire::link_state::Received;
 
 /// What a node keeps until a proxy has connected. It covers the time after a start.
@@ -64,7 +64,7 @@ fn bucket(channel: &[u8]) -> Bucket {
 impl Recent {
     pub(super) fn max_bytes(&self) -> usize {
         let most = if self.has_proxies {
-            JOURNAL_MAX_BYTES
+            JOURNAL_BYTES
         } else {
             UNWATCHED_BYTES
         };

@@ -5,6 +5,7 @@
 
 mod journal;
 mod pops;
+mod records;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -20,6 +21,7 @@ use crate::raft::Raft;
 use crate::wire::link::{Members, Standing};
 pub(in crate::node) use journal::Recording;
 pub(crate) use journal::{Journal, Recovered};
+pub(crate) use records::{Excerpt, Kept};
 
 /// How many killed clients a node remembers.
 const KILLED_MAX: usize = 10_000;
@@ -197,6 +199,11 @@ impl Table {
 }
 
 impl OpenLink {
+    /// The proxy has the replies to the requests below this number.
+    pub(crate) fn on_acknowledged(&self, number: u64) {
+        self.links.journal().on_acknowledged(self.id.token, number);
+    }
+
     /// Records the proxy's promise that no other link follows this one.
     pub(crate) fn set_last(&self) {
         if let Some(row) = lock(&self.links.0.table).row(self.id) {

@@ -232,7 +232,7 @@ impl<C> Replica<C> {
         self.cx
             .links
             .journal()
-            .end(index.0, recording.zip(reply.as_ref()));
+            .end(&self.cx.store, recording.zip(reply.as_ref()));
         self.discard_garbage(index, host);
         self.reads.views().on_applied(keys.abs_diff(self.cx.store.len()));
         self.divergence.on_applied(index, self.cx.store.hash());

@@ -43,10 +43,12 @@ impl<C> Replica<C> {
         }
     }
 
-    /// The replies and the messages for proxies may each take half as much as the history.
+    /// The replies and the messages for proxies may each take half as much as the history. Replies that are still needed
+    /// may also take a share of the free memory.
     fn limit_journals(&self) {
         let bytes = self.cx.memory.buffer_bytes().1 / 2;
-        self.cx.links.journal().limit_memory(bytes);
+        let (journal, ledger) = (self.cx.links.journal(), self.cx.memory.ledger());
+        journal.limit_memory(bytes, Some(ledger.queue_share(journal.bytes())));
         self.reads.feeds().broker().limit_recent(bytes);
     }
 

@@ -39,7 +39,7 @@ use crate::kv::{Reply, Store, Write};
 use crate::node::api::{Stages, WriteTimings};
 use crate::node::cluster::{
     Absences, AppliedBy, ClockSync, Confirmations, Expiry, FailoverAnnouncer, HealthMonitor, Lag, Outages,
-    Priorities, Redelivery, Space, would_advance_time,
+    Priorities, Redelivery, Releases, Space, would_advance_time,
 };
 use crate::node::context::{Context, Host, Local, Now, Options};
 use crate::node::diagnostics::Diagnostics;
@@ -115,6 +115,7 @@ pub struct Replica<C> {
     expiry: Expiry,
     redelivery: Redelivery,
     confirmations: Confirmations,
+    releases: Releases,
     failovers: FailoverAnnouncer,
     topics: topics::TopicSharing,
     compaction: Compaction,
@@ -180,6 +181,7 @@ impl<C> Replica<C> {
             expiry: Expiry::default(),
             redelivery: Redelivery::default(),
             confirmations: Confirmations::default(),
+            releases: Releases::default(),
             failovers: FailoverAnnouncer::default(),
             topics: topics::TopicSharing::default(),
             compaction: Compaction::new(&cx),
@@ -265,6 +267,7 @@ impl<C> Replica<C> {
         self.confirmations.review(&mut self.cx, host);
         self.confirmations
             .before_flush(self.scripts.open_log(&mut self.cx));
+        self.releases.before_flush(self.scripts.open_log(&mut self.cx));
         self.flush_ready(host)
     }
 

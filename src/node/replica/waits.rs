@@ -24,7 +24,7 @@ impl<C> Replica<C> {
             inbound: _, admission: _, copies: _, services: _, roster: _, leader_tasks: _, skip: _, receiver: _,
             divergence: _, rebuilds: _, lag: _, applied_by: _, outages: _, priorities: _, clocks: _, topics: _,
             diagnostics: _, deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, closed: _,
-            carried_work: _,
+            carried_work: _, releases: _,
         } = self;
         let others = [
             router.deadline(cx),
@@ -71,7 +71,7 @@ impl<C> Replica<C> {
             roster: _, leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _,
             applied_by: _, outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _,
             deletions: _, stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _, closed: _,
-            carried_work: _, topics: _, confirmations: _,
+            carried_work: _, releases: _, topics: _, confirmations: _,
         } = self;
         let requests = transfers.len() + changes.len() + verifications.len() + compaction.waiting();
         let writes =
@@ -105,7 +105,7 @@ impl<C> Replica<C> {
             leader_tasks: _, joining: _, skip: _, receiver: _, divergence: _, health: _, lag: _, applied_by: _,
             outages: _, priorities: _, space: _, clocks: _, expiry: _, redelivery: _, failovers: _, deletions: _,
             stages: _, timings: _, arrived: _, timeout_now: _, done: _, absences: _,
-            carried_work: _, topics: _, confirmations: _,
+            carried_work: _, releases: _, topics: _, confirmations: _,
         } = self;
         reads.stop();
         local_scripts.stop(&read_stopped());

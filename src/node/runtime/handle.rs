@@ -21,9 +21,11 @@ use crate::kv::{
 use crate::node::api::{
     Answer, Inspection, Outcome, Protection, Rescue, Resources, Stages, Stamp, Task, Tasks,
 };
+use crate::node::api::{HeldView, Views};
 use crate::node::cluster::Directory;
 use crate::node::engine::{AppliedUsers, Availability, Inputs, Published, Shared};
 use crate::node::feeds::{Broker, ClientCommands, Feeds, StaleReader, Tracker};
+use crate::node::links::Excerpt;
 use crate::node::links::Links;
 use crate::node::memory::{Ledger, Limit, Recency};
 use crate::raft::Membership;
@@ -246,6 +248,22 @@ impl Node {
     /// Reads the node's recent changes; see [`Feeds::with_history`]. `None` until the state is loaded.
     pub(crate) fn with_history<T>(&self, read: impl FnOnce(&History) -> T) -> Option<T> {
         self.shared.feeds.get().map(|feeds| feeds.with_history(read))
+    }
+
+    /// The view that the node would have returned for this read at its time.
+    pub(crate) fn view_of(&self, excerpt: &Excerpt) -> Option<HeldView> {
+        let (
+            views,
+            Excerpt {
+                read,
+                db,
+                store,
+                time_ms,
+            },
+        ) = (Views::default(), excerpt);
+        let view = views.take_for(Some(read.clone()), *time_ms, store, *db, self.shared.feeds.get()?);
+        views.on_replaced();
+        Some(view)
     }
 
     /// Submits a task whose reply is not needed. Returns `false` if the queue is full or the node has stopped.

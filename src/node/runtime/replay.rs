@@ -66,7 +66,7 @@ impl Replayed {
                 }
             }
             shared.broker.on_applied(store);
-            journal.end(index.0, recording.zip(Some(&reply)));
+            journal.end(store, recording.zip(Some(&reply)));
             store.record_changes(history);
             if let Some(deletion) = store.take_garbage().and_then(|garbage| garbage.bulk_deletion()) {
                 shared

@@ -163,7 +163,7 @@ async fn load(
             shared
                 .links
                 .journal()
-                .limit_memory(memory.limit.history_max_bytes() / 2);
+                .limit_memory(memory.limit.history_max_bytes() / 2, None);
         }
         let replayed = Replayed::apply(&loaded.storage, &mut loaded.store, &mut history, &shared)?;
         shared.deletions.open(&storage.dir);

@@ -14,6 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{sleep_until, timeout};
 
+use super::memory::Share;
+use super::pacing::Place;
 use super::shared::Proxy;
 use crate::base::limits::ALLOWANCE_BYTES;
 use crate::net::{SendQueue, SocketOptions, Stream};
@@ -41,8 +43,9 @@ struct Client<'a> {
     is_tcp: bool,
     relay: Relay,
     upstream: Upstream<'a>,
-    /// Its part of the proxy's buffered bytes.
-    counted_bytes: usize,
+    /// From when it should resume until its new link serves it.
+    place: Option<Place<'a>>,
+    share: Share,
 }
 
 pub(super) async fn serve(proxy: Arc<Proxy>, socket: TcpStream) {
@@ -62,7 +65,8 @@ pub(super) async fn serve(proxy: Arc<Proxy>, socket: TcpStream) {
         socket,
         relay: Relay::new(token),
         upstream: Upstream::None,
-        counted_bytes: 0,
+        place: None,
+        share: proxy.memory.share(),
     };
     proxy.on_closed(client.run().await);
     if client.socket.shutdown().await.is_ok() {
@@ -82,10 +86,12 @@ impl Client<'_> {
             while changed.as_mut().poll(cx).is_ready() {
                 changed.set(proxy.changed.notified());
             }
-            if let Some(close) = self.work(cx) {
+            let now_ms = proxy.started.elapsed().as_millis() as u64;
+            if let Some(close) = self.work(cx, now_ms) {
                 return Poll::Ready(close);
             }
-            if let Some(deadline_ms) = self.relay.deadline_ms() {
+            let deadlines = [self.relay.deadline_ms(), self.share.deadline_ms(now_ms)];
+            if let Some(deadline_ms) = deadlines.into_iter().flatten().min() {
                 timer
                     .as_mut()
                     .reset(proxy.started + Duration::from_millis(deadline_ms));
@@ -99,17 +105,18 @@ impl Client<'_> {
     }
 
     /// Works until both sockets make it wait, which Tokio also has them do after a task's share of time.
-    fn work(&mut self, cx: &mut Context<'_>) -> Option<Close> {
-        let (view, now_ms) = (self.proxy.view(), self.proxy.started.elapsed().as_millis() as u64);
+    fn work(&mut self, cx: &mut Context<'_>, now_ms: u64) -> Option<Close> {
+        let view = self.proxy.view();
         if view.is_stopping {
             self.relay.stop();
         }
         loop {
-            self.count_buffers();
+            self.count_buffers(now_ms);
             while let Some(step) = self.relay.advance(now_ms, view.leader) {
                 match step {
                     Step::Dial(failures) => {
-                        self.upstream = Upstream::Dialing(dial(self.proxy, failures).boxed())
+                        self.place = (failures > 0).then(|| self.proxy.pacing.join(self.relay.is_idle()));
+                        self.upstream = Upstream::Dialing(dial(self.proxy, failures).boxed());
                     }
                     Step::HangUp => self.upstream = Upstream::None,
                     // A write to a Unix socket either reaches the client's buffer or fails.
@@ -117,28 +124,29 @@ impl Client<'_> {
                     Step::Report => self.relay.report(SendQueue::of(&self.socket)),
                     Step::Finish(close) => return Some(close),
                 }
+                self.place.take_if(|_| !self.relay.is_opening());
             }
             // The client goes first, so that nothing is sent again for one that has closed.
             if !self.move_client_bytes(cx) && !self.move_frames(cx, now_ms) {
                 return None;
             }
+            self.place.take_if(|_| !self.relay.is_opening());
             for notice in std::mem::take(&mut self.relay.notices) {
                 self.proxy.on_notice(notice);
             }
         }
     }
 
-    fn count_buffers(&mut self) {
-        let (bytes, mut counts) = (self.relay.bytes(), self.proxy.counts());
-        counts.buffered_bytes =
-            counts.buffered_bytes + bytes - std::mem::replace(&mut self.counted_bytes, bytes);
-        let is_tight = counts.buffered_bytes > self.proxy.options.max_buffered_bytes;
-        if !std::mem::replace(&mut self.relay.is_tight, is_tight)
-            && is_tight
+    fn count_buffers(&mut self, now_ms: u64) {
+        let room = self
+            .share
+            .set(self.relay.bytes(), self.relay.needs_turn(), now_ms);
+        if !std::mem::replace(&mut self.relay.room, room).is_full
+            && room.is_full
             && self.proxy.log_limit.allow().is_some()
         {
             tracing::warn!(
-                bytes = counts.buffered_bytes,
+                bytes = self.proxy.memory.bytes(),
                 "the clients' buffers exceed --max-buffered"
             );
         }
@@ -167,6 +175,15 @@ impl Client<'_> {
 
     /// The same for the link.
     fn move_frames(&mut self, cx: &mut Context<'_>, now_ms: u64) -> bool {
+        if let Some(place) = &mut self.place
+            && self
+                .proxy
+                .pacing
+                .poll(place, self.relay.is_idle(), cx)
+                .is_pending()
+        {
+            return false;
+        }
         let moved = match &mut self.upstream {
             Upstream::None => Poll::Pending,
             Upstream::Dialing(dialing) => dialing
@@ -188,9 +205,7 @@ impl Client<'_> {
 
 impl Drop for Client<'_> {
     fn drop(&mut self) {
-        let mut counts = self.proxy.counts();
-        counts.clients -= 1;
-        counts.buffered_bytes -= self.counted_bytes;
+        self.proxy.counts().clients -= 1;
     }
 }
 

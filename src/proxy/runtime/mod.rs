@@ -1,6 +1,8 @@
 //! The proxy's I/O: a task for each client, and one for each address that it watches.
 
 mod client;
+mod memory;
+mod pacing;
 mod shared;
 mod watcher;
 
@@ -22,6 +24,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// Serves clients until `stop`, and then lets them have their last replies.
 pub(crate) async fn serve(proxy: Arc<Proxy>, sockets: Sockets, stop: CancellationToken) {
     let _watcher = AbortOnDropHandle::new(tokio::spawn(watcher::watch_all(Arc::clone(&proxy))));
+    let _purger = AbortOnDropHandle::new(tokio::spawn(proxy.memory.clone().return_unused()));
     let (acceptor, clients) = (
         Acceptor::over(sockets, proxy.options.max_clients),
         TaskTracker::new(),

@@ -10,6 +10,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use super::memory::Memory;
+use super::pacing::Pacing;
 use crate::base::lock;
 use crate::net::{LogLimit, SocketOptions, Stream, TlsClient, unix};
 use crate::proxy::discovery::{Discovery, Leader, Outage};
@@ -59,7 +61,6 @@ pub(super) struct Target {
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) clients: u64,
-    pub(crate) buffered_bytes: usize,
     pub(crate) rejected: u64,
     pub(crate) moves: u64,
     pub(crate) resumptions: u64,
@@ -79,6 +80,8 @@ pub(crate) struct Proxy {
     pub(super) options: Options,
     pub(super) started: Instant,
     pub(super) dials: Semaphore,
+    pub(super) pacing: Pacing,
+    pub(crate) memory: Memory,
     pub(super) log_limit: LogLimit,
     /// Follows a change of the leader, of the outage or of the members, and the stop.
     pub(super) changed: Notify,
@@ -95,6 +98,8 @@ impl Proxy {
             ..Counts::default()
         };
         Proxy {
+            memory: Memory::new(options.max_buffered_bytes),
+            pacing: Pacing::default(),
             options,
             started: Instant::now(),
             dials: Semaphore::new(DIALS_MAX),

@@ -123,10 +123,10 @@ impl Relayed {
     }
 
     fn take_output(&mut self) {
-        match self.relay.output().len() {
-            0 => {}
-            _ if self.has_left => self.relay.on_client_gone(),
-            bytes => {
+        while let bytes @ 1.. = self.relay.output().len() {
+            if self.has_left {
+                self.relay.on_client_gone();
+            } else {
                 self.incoming.extend_from_slice(self.relay.output());
                 self.relay.on_written(bytes);
             }

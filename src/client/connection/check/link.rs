@@ -1,6 +1,8 @@
 //! Holds back the writes of a proxy's client until every earlier reply would survive the loss of the link.
+//!
+//! While the journal is oversized, a client may add only a few records to it. It waits only for its own proxy.
 
-use crate::base::limits::LARGE_BYTES;
+use crate::base::limits::{LARGE_BYTES, UNACKNOWLEDGED_MAX};
 use crate::client::commands::Action;
 use crate::client::connection::state::link::Class;
 use crate::client::connection::state::{Context, Request};
@@ -22,5 +24,9 @@ pub(super) fn holds_back(cx: &mut Context<'_>, request: &Request) -> bool {
         _ => return cx.pipeline.has_pending_watch(),
     };
     let acknowledged = link.pipe.lock().acknowledged;
-    link.unacknowledged.holds_back(acknowledged, carries_reads)
+    let least = match cx.service.node.links().journal().is_oversized() {
+        true => (cx.pipeline.next_ticket() + 1).saturating_sub(UNACKNOWLEDGED_MAX),
+        false => 0,
+    };
+    link.unacknowledged.holds_back(acknowledged, least, carries_reads)
 }

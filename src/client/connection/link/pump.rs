@@ -119,7 +119,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
             let Poll::Ready(frame) = self.poll_frame(cx)? else {
                 return Ok(());
             };
-            self.pipe.lock().receive(&frame)?;
+            let mut pipe = self.pipe.lock();
+            let frees_records = pipe.acknowledged < frame.acknowledged.min(pipe.recorded_end);
+            pipe.receive(&frame)?;
+            drop(pipe);
+            if frees_records {
+                link.on_acknowledged(frame.acknowledged);
+            }
             if frame.ends {
                 link.set_last();
             }

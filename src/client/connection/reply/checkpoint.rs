@@ -19,8 +19,11 @@ use crate::wire::link_state::{Position, Value};
 /// A client that waits or listens gets a checkpoint this often, which keeps it within the other nodes' journals.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a checkpoint could not be sent.
+/// The pause after a checkpoint could not be sent, or was incomplete.
 const RETRY: Duration = Duration::from_millis(10);
+
+/// The output after which the next reply starts a new batch.
+const BATCH_BYTES: usize = 256 << 10;
 
 /// The next link's first frame must have room for it.
 const POSITION_MAX_BYTES: usize = WINDOW_BYTES / 2;
@@ -37,6 +40,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         }
         Ok(())
     }
+}
+
+/// Whether a batch of replies must end here, because the proxy holds all of it until its checkpoint.
+#[inline]
+pub(super) fn needs_checkpoint(cx: &Context<'_>) -> bool {
+    (cx.link.as_ref()).is_some_and(|link| link.pipe.lock().held_bytes >= BATCH_BYTES)
 }
 
 /// Sends a checkpoint if anything has changed. Call it between replies.
@@ -61,9 +70,11 @@ pub(crate) fn put_checkpoint(cx: &mut Context<'_>) {
     let is_due = link.due_at.is_some_and(|at| at <= Instant::now());
     let (has_output, is_full) = {
         let pipe = link.pipe.lock();
-        (pipe.has_held_output, pipe.is_full())
+        (pipe.held_bytes > 0, pipe.is_full())
     };
     let has_news = has_output || answered > link.last.answered || cannot_resume && !link.last.cannot_resume;
+    let wait = link.wait.as_ref().filter(|wait| wait.number == answered);
+    let is_resolving = wait.is_some_and(WaitSoFar::is_resolving);
     if answered < link.last.answered || !cx.output.unsent().is_empty() || is_full && !has_news {
         link.due_at = Some(Instant::now() + RETRY);
     } else if has_news || is_due {
@@ -77,10 +88,13 @@ pub(crate) fn put_checkpoint(cx: &mut Context<'_>) {
             is_due,
         );
         let members = new_members(cx, &mut link);
-        send(&mut link, point.kept.0, members);
+        let wants_acknowledgement = cx.service.node.links().journal().is_crowded();
+        send(&mut link, point.kept.0, members, wants_acknowledgement);
         let is_waiting = cx.subscriber.is_some() || cx.blocked.is_some() && !cx.pipeline.is_empty();
         let kept = link.due_at.filter(|_| !is_due);
-        link.due_at = is_waiting.then(|| kept.unwrap_or_else(|| Instant::now() + INTERVAL));
+        // The next link must not resolve the arguments of a wait again.
+        let pause = if is_resolving { RETRY } else { INTERVAL };
+        link.due_at = is_waiting.then(|| kept.unwrap_or_else(|| Instant::now() + pause));
     }
 
     cx.link = Some(link);
@@ -149,7 +163,7 @@ fn new_members(cx: &Context<'_>, link: &mut Link) -> Option<Box<Members>> {
 }
 
 /// Sends the link's last checkpoint, with the state in which the request with this number starts.
-fn send(link: &mut Link, number: u64, members: Option<Box<Members>>) {
+fn send(link: &mut Link, number: u64, members: Option<Box<Members>>, wants_acknowledgement: bool) {
     let (mut pipe, mut frame, mut bytes) = (link.pipe.lock(), ToProxy::default(), 0);
     while let Some(change) = link.saved.pop(number) {
         link.saved.is_incomplete |= change.bytes() > CHANGE_MAX_BYTES;
@@ -164,6 +178,7 @@ fn send(link: &mut Link, number: u64, members: Option<Box<Members>>) {
     }
     link.last.cannot_resume |= link.saved.is_incomplete;
     (frame.checkpoint, frame.members) = (Some(link.last.clone()), members);
+    frame.asks = wants_acknowledgement && pipe.acknowledged < pipe.recorded_end.min(link.last.answered);
     pipe.send(&frame);
-    pipe.has_held_output = false;
+    pipe.held_bytes = 0;
 }

@@ -61,7 +61,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
                 && cx
                     .link
                     .as_ref()
-                    .is_some_and(|link| link.pipe.lock().has_held_output)
+                    .is_some_and(|link| link.pipe.lock().held_bytes > 0)
             {
                 self.flush(cx).await?;
                 put_checkpoint(cx);

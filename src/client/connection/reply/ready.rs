@@ -4,6 +4,7 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::checkpoint::needs_checkpoint;
 use super::hangup::{try_hang_up, withholds};
 use super::invalidations::put_invalidations;
 use super::moved;
@@ -78,6 +79,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             self.pinning.release(ticket);
             if is_tracking {
                 put_invalidations(cx);
+            }
+            if needs_checkpoint(cx) {
+                break;
             }
         }
         if !holds_confirmations(cx, count) {

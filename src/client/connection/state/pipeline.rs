@@ -11,7 +11,7 @@ use super::window::{ReplySize, Window};
 use crate::base::limits::{PIPELINE_MAX_BYTES, PIPELINE_REQUESTS_MAX};
 use crate::client::commands::{Action, ConnectionAction, Kind, Local, TransactionAction};
 use crate::client::protocol::reply::{Encoding, Response};
-use crate::kv::{Code, Reply};
+use crate::kv::Code;
 use crate::node::{Answer, InFlight, Outcome, Stamp, Task, Tasks, Withdrawal};
 
 /// The limit on pending writes that return values. No budget counts a replaced value until its reply arrives.
@@ -264,9 +264,9 @@ impl Pipeline {
         self.add_pending(continuation);
     }
 
-    /// The same for a request whose reply is known. It is completed like any other.
-    pub(crate) fn add_reply(&mut self, reply: Reply, continuation: &Continuation) {
-        let (ticket, outcome, at) = (self.next_ticket(), Outcome::Reply(reply), Stamp::default());
+    /// The same for a request whose outcome is known. It is completed like any other.
+    pub(crate) fn add_outcome(&mut self, outcome: Outcome, continuation: &Continuation) {
+        let (ticket, at) = (self.next_ticket(), Stamp::default());
         // Only an aborted pipeline has no receiver.
         let _ = open(&mut self.channel).0.send(Answer { ticket, outcome, at });
         self.add_pending(continuation);

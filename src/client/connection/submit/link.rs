@@ -7,7 +7,7 @@ use crate::client::commands::Local;
 use crate::client::connection::state::link::{Class, Link, Point, WaitSoFar, in_doubt, is_external};
 use crate::client::connection::state::{Context, Continuation, Part, Request, State, Step};
 use crate::kv::{CarriedRead, Error, Note, NotedRequest};
-use crate::node::{LinkedWait, Task};
+use crate::node::{LinkedWait, Outcome, Task};
 use crate::wire::link::{Doubt, ToProxy};
 
 /// When the proxy first hears that a command is blocked. On a busy queue, an element comes first.
@@ -85,17 +85,20 @@ pub(super) fn recover(cx: &mut Context<'_>, task: &mut Task, continuation: &Cont
         link.unacknowledged.add_unrecorded(number);
     }
     if link.is_resending() && !local_steps(continuation).all(is_repeatable) {
+        let error = report(link, Doubt::Administration);
         cx.pipeline
-            .add_reply(report(link, Doubt::Administration).into(), continuation);
+            .add_outcome(Outcome::Reply(error.into()), continuation);
         return true;
     }
     if is_recorded
         && link.is_resending()
-        && let Some(outcome) = link.resent.outcome(number)
+        && let Some(outcome) = link.resent.outcome(number, &cx.service.node)
     {
-        let mut reply = outcome.unwrap_or_else(|doubt| report(link, doubt).into());
-        cx.deliveries.on_recovered(number, task, &mut reply);
-        cx.pipeline.add_reply(reply, continuation);
+        let mut outcome = outcome.unwrap_or_else(|doubt| Outcome::Reply(report(link, doubt).into()));
+        if let Outcome::Reply(reply) = &mut outcome {
+            cx.deliveries.on_recovered(number, task, reply);
+        }
+        cx.pipeline.add_outcome(outcome, continuation);
         return true;
     }
     prepare(cx, task, is_recorded);
@@ -107,7 +110,12 @@ fn prepare(cx: &mut Context<'_>, task: &mut Task, is_recorded: bool) {
     let Some(link) = cx.link.as_deref_mut() else {
         return;
     };
-    let (number, acknowledged) = (cx.pipeline.next_ticket(), link.pipe.lock().acknowledged);
+    let (number, mut pipe) = (cx.pipeline.next_ticket(), link.pipe.lock());
+    let acknowledged = pipe.acknowledged;
+    if is_recorded && !matches!(task, Task::Read(..)) {
+        pipe.recorded_end = pipe.recorded_end.max(number + 1);
+    }
+    drop(pipe);
     let (earlier, request) = (&mut link.unacknowledged, |is_wait| NotedRequest {
         number,
         acknowledged,
@@ -143,11 +151,13 @@ fn prepare(cx: &mut Context<'_>, task: &mut Task, is_recorded: bool) {
             let wait = link.wait.insert(resumed.unwrap_or_else(|| WaitSoFar {
                 number,
                 waited: (0, now),
+                needs_anchor: false,
                 anchor: Arc::default(),
             }));
             if let Some(anchored) = wait.anchor.get().and_then(|reply| command.anchored(reply)) {
                 *command = anchored;
             }
+            wait.needs_anchor = command.anchor().is_some();
             *shared = Some(Arc::new(LinkedWait {
                 note: Arc::new(Note::new(link.id, request(true), [], true)),
                 waited_ms: wait.waited_ms(),

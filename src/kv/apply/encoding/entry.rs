@@ -9,10 +9,10 @@
 
 use bytes::Bytes;
 
-use super::{ENTRY_VERSION, EntryEncoder, write};
+use super::{ENTRY_VERSION, EntryEncoder, note, write};
 use crate::kv::codec::fields::{Malformed, Reader, put_bytes, put_number, put_signed};
 use crate::kv::codec::put_tag_and_number;
-use crate::kv::{Control, ExecutionBudget, FeatureLevel, LogEntry, Write};
+use crate::kv::{Confirmation, Control, ExecutionBudget, FeatureLevel, LogEntry, Write};
 
 const CONTROL_ENTRY: u8 = 2;
 const TAGGED_ENTRY: u8 = 3;
@@ -144,6 +144,15 @@ impl EntryEncoder {
             put_tag_and_number(&mut self.out, ENTRY_VERSION, time_ms);
         }
         write.encode_with(execution, &mut self.out);
+        self.finish()
+    }
+
+    /// Encodes an entry that has only a note, which releases the records of these clients.
+    pub(crate) fn encode_release(&mut self, time_ms: u64, clients: &[(u128, u64)]) -> Bytes {
+        self.out.clear();
+        put_tag_and_number(&mut self.out, NOTED_ENTRY, time_ms);
+        put_bytes(&mut self.out, &note::encode_release(clients));
+        Write::new(Confirmation::default().into(), None).encode_with(None, &mut self.out);
         self.finish()
     }
 

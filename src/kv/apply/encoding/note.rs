@@ -1,9 +1,13 @@
 //! The note of an entry that a proxy's client has caused. Needs feature level 8.
 //!
 //! ```text
-//! note   1 │ token (16 bytes) │ number │ acknowledged │ is_wait │ read, …
-//! read   number │ database │ tag │ fields
+//! note     1 │ token (16 bytes) │ number │ acknowledged │ is_wait │ read, …
+//!          2 │ release, …
+//! read     number │ database │ tag │ fields
+//! release  token (16 bytes) │ acknowledged
 //! ```
+//!
+//! The second layout is the leader's own, since feature level 9. Its entry changes nothing.
 //!
 //! A note never affects the state, so a later release may change it. A node that cannot read one applies the entry.
 
@@ -14,7 +18,8 @@ use crate::kv::codec::fields::{Malformed, Reader, put_number};
 use crate::kv::commands::READS;
 use crate::kv::{DbIndex, Read};
 
-const VERSION: u8 = 1;
+const REQUEST: u8 = 1;
+const RELEASE: u8 = 2;
 
 /// Identifies one link of a client, on the node that serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,10 +58,14 @@ pub(crate) struct CarriedRead {
 
 /// A note from the log.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct LoggedNote {
-    pub(crate) token: u128,
-    pub(crate) request: NotedRequest,
-    pub(crate) reads: Vec<(u64, DbIndex, Read)>,
+pub(crate) enum LoggedNote {
+    Request {
+        token: u128,
+        request: NotedRequest,
+        reads: Vec<(u64, DbIndex, Read)>,
+    },
+    /// Tokens, each with the number below which its requests need no records any more.
+    Release(Vec<(u128, u64)>),
 }
 
 impl CarriedRead {
@@ -81,7 +90,7 @@ impl Note {
         may_skip_log: bool,
     ) -> Note {
         let mut encoded = Vec::with_capacity(size_of::<u128>() + super::FIXED_FIELDS_BYTES);
-        encoded.push(VERSION);
+        encoded.push(REQUEST);
         encoded.extend(link.token.to_le_bytes());
         put_number(&mut encoded, request.number);
         put_number(&mut encoded, request.acknowledged);
@@ -95,10 +104,35 @@ impl Note {
     }
 }
 
+/// The bytes of a [`LoggedNote::Release`].
+pub(super) fn encode_release(clients: &[(u128, u64)]) -> Vec<u8> {
+    let mut encoded = vec![RELEASE];
+    for (token, acknowledged) in clients {
+        encoded.extend(token.to_le_bytes());
+        put_number(&mut encoded, *acknowledged);
+    }
+    encoded
+}
+
 impl LoggedNote {
     pub(crate) fn decode(input: Bytes) -> Result<LoggedNote, Malformed> {
         let reader = &mut Reader::bounded(input);
-        reader.version(VERSION)?;
+        match reader.byte()? {
+            REQUEST => LoggedNote::request(reader),
+            RELEASE => LoggedNote::release(reader),
+            _ => Err(reader.malformed("unknown note")),
+        }
+    }
+
+    fn release(reader: &mut Reader) -> Result<LoggedNote, Malformed> {
+        let mut clients = Vec::new();
+        while !reader.is_empty() {
+            clients.push((u128::from_le_bytes(reader.array()?), reader.number()?));
+        }
+        Ok(LoggedNote::Release(clients))
+    }
+
+    fn request(reader: &mut Reader) -> Result<LoggedNote, Malformed> {
         let token = u128::from_le_bytes(reader.array()?);
         let request = NotedRequest {
             number: reader.number()?,
@@ -113,7 +147,7 @@ impl LoggedNote {
             };
             reads.push((number, db, decode(reader)?));
         }
-        Ok(LoggedNote {
+        Ok(LoggedNote::Request {
             token,
             request,
             reads,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::tree::Tree;
+use crate::kv::Read;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventFilter;
 use crate::kv::keyspace::{Keyspace, Record};
@@ -364,11 +365,27 @@ impl View {
     /// A store in which to look up the keys of the selected database, and the libraries. It lacks the indexes and
     /// counters that writes need.
     pub(in crate::kv) fn keys_only(&self) -> Store {
+        self.store_of(self.selected.map.clone())
+    }
+
+    /// The same for one read. It keeps only the keys that the read names alive, unless that names none.
+    pub(crate) fn excerpt(&self, read: &Read) -> Store {
+        if !read.has_fixed_keys() {
+            return self.keys_only();
+        }
+        let mut map = Tree::default();
+        for key in read.scope().keys().map(|name| Key::new(name)) {
+            if let Some(record) = self.selected.map.get(&key) {
+                map.insert(key, record.clone());
+            }
+        }
+        self.store_of(map)
+    }
+
+    fn store_of(&self, map: Tree<Key, Record>) -> Store {
         let Database {
-            index,
-            map,
-            swapped_at,
-        } = self.selected.clone();
+            index, swapped_at, ..
+        } = self.selected;
         let mut store = Store {
             time_ms: self.time_ms,
             settings: self.settings,

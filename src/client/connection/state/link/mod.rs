@@ -67,10 +67,16 @@ pub(crate) struct WaitSoFar {
     pub(crate) number: u64,
     /// It had waited for this many milliseconds at this time.
     pub(crate) waited: (u64, Instant),
+    /// Whether the node resolves some of its arguments, as `$` of `XREAD`, and the result.
+    pub(crate) needs_anchor: bool,
     pub(crate) anchor: Arc<OnceLock<Reply>>,
 }
 
 impl WaitSoFar {
+    pub(crate) fn is_resolving(&self) -> bool {
+        self.needs_anchor && self.anchor.get().is_none()
+    }
+
     pub(crate) fn waited_ms(&self) -> u64 {
         let (ms, at) = self.waited;
         ms.saturating_add(at.elapsed().as_millis() as u64)

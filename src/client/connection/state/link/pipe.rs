@@ -30,9 +30,11 @@ pub(crate) struct Buffers {
     /// Encoded frames.
     pub(crate) outgoing: BytesMut,
     written_bytes: u64,
-    /// Whether output has followed the last checkpoint.
-    pub(crate) has_held_output: bool,
+    /// The output that has followed the last checkpoint.
+    pub(crate) held_bytes: usize,
     pub(crate) acknowledged: u64,
+    /// The number that follows the last request that may have a record.
+    pub(crate) recorded_end: u64,
     report: Report,
     is_asking: bool,
     /// Whether the input has ended, so that no other link follows.
@@ -158,7 +160,7 @@ impl Buffers {
             ..ToProxy::default()
         });
         self.written_bytes += bytes.len() as u64;
-        self.has_held_output = true;
+        self.held_bytes = self.held_bytes.saturating_add(bytes.len());
         Poll::Ready(Ok(bytes.len()))
     }
 }

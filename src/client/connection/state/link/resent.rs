@@ -4,8 +4,8 @@ use crate::client::commands::administration::Administration;
 use crate::client::commands::{Action, ConnectionAction, Local, TransactionAction};
 use crate::client::connection::state::request::Request;
 use crate::client::connection::state::transaction::Transaction;
-use crate::kv::{Code, Error, Reply, decode_reply};
-use crate::node::Recovered;
+use crate::kv::{Code, Error, decode_reply};
+use crate::node::{Kept, Node, Outcome, Recovered};
 use crate::wire::link::Doubt;
 
 /// How a request's reply survives the loss of its link.
@@ -104,13 +104,18 @@ impl Resent {
     }
 
     /// The outcome of a read, a write or a wait, unless it runs now.
-    pub(crate) fn outcome(&mut self, number: u64) -> Option<Result<Reply, Doubt>> {
+    pub(crate) fn outcome(&mut self, number: u64, node: &Node) -> Option<Result<Outcome, Doubt>> {
         if let Some(record) = self.recovered.replies.remove(&number) {
-            return Some(
-                record
-                    .and_then(|bytes| decode_reply(bytes).ok())
-                    .ok_or(Doubt::LargeReply),
-            );
+            let outcome = match record {
+                Kept::Encoded(bytes) => decode_reply(bytes).ok().map(Outcome::Reply),
+                Kept::Shared(reply, _) => reply.as_deref().cloned().map(Outcome::Reply),
+                Kept::Excerpt(excerpt) => excerpt
+                    .as_deref()
+                    .and_then(|read| node.view_of(read))
+                    .map(Outcome::View),
+                Kept::Nothing => None,
+            };
+            return Some(outcome.ok_or(Doubt::LargeReply));
         }
         if !self.recovered.is_complete {
             return Some(Err(Doubt::ShortJournal));
@@ -132,7 +137,7 @@ impl Resent {
 pub(crate) fn in_doubt(doubt: Doubt, class: Class) -> Error {
     let cause = match doubt {
         Doubt::ShortJournal => "the leader's journal does not reach back to it",
-        Doubt::LargeReply => "its reply was too large or too costly to keep",
+        Doubt::LargeReply => "its reply was too large to keep",
         Doubt::Rejected => "a leader has rejected it, or the write that followed it",
         Doubt::Administration => "the journal does not record such a request",
     };

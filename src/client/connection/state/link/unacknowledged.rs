@@ -54,14 +54,15 @@ impl Unacknowledged {
         }
     }
 
-    /// Whether a write must wait, and records for what.
-    pub(crate) fn holds_back(&mut self, acknowledged: u64, carries_reads: bool) -> bool {
+    /// Whether a write must wait, and records for what. It needs at least the acknowledgement `least`.
+    pub(crate) fn holds_back(&mut self, acknowledged: u64, least: u64, carries_reads: bool) -> bool {
         if acknowledged < self.skippable_end {
             self.logged_left = LOGGED_AFTER_WAIT;
         }
         let uncarried = self.reads.back().filter(|_| !carries_reads);
         let needed = uncarried
             .map_or(0, |last| last.number + 1)
+            .max(least)
             .max(self.unrecorded_end)
             .max(self.skippable_end);
         self.awaited = Some(needed).filter(|needed| acknowledged < *needed);

@@ -1,7 +1,8 @@
 //! The commands of a script for the clients of a proxy.
 //!
 //! `connect CLIENT proxy` opens one. `send`, `call`, `waiting` and `close` work as for other clients. `expect` also
-//! takes a subscriber's messages, and waits for up to 10 s.
+//! takes a subscriber's messages, and waits for up to 10 s. A long reply may be given by its length, as in
+//! `50000 bytes`.
 //!
 //! | Command | Effect |
 //! | --- | --- |
@@ -86,6 +87,7 @@ impl World {
         while self.now < end {
             match self.next_relayed(name) {
                 Some((found, _)) if found == expected.join(" ") => return Ok(()),
+                Some((found, _)) if expected == [&found.len().to_string(), "bytes"] => return Ok(()),
                 Some((_, details)) => return Err(details),
                 None => self.run_until(self.now + MS),
             }
