@@ -70,8 +70,10 @@ pub(crate) const JOURNAL_MAX_BYTES: usize = 512 << 20;
 /// The elements of a reply that a node keeps. It copies their list on the event loop.
 pub(crate) const RECORD_ELEMENTS_MAX: usize = 1_000_000;
 
-/// The unacknowledged requests of a proxy's client before a write, while the journal exceeds its usual size.
-pub(crate) const UNACKNOWLEDGED_MAX: u64 = 16;
+/// The unacknowledged requests of a proxy's client before a write, while the journal exceeds its usual size, and the
+/// same before a write that returns values.
+pub(crate) const UNACKNOWLEDGED_MAX: u64 = 256;
+pub(crate) const UNACKNOWLEDGED_EXCHANGES_MAX: u64 = 16;
 
 /// The unanswered input that a proxy keeps for a client, and likewise the output that lacks its checkpoint.
 pub(crate) const PROXY_HELD_MAX_BYTES: usize = REQUEST_MAX_BYTES + (1 << 20);

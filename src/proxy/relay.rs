@@ -145,6 +145,11 @@ impl Relay {
             .is_some_and(|link| link.is_serving && is_large(link))
     }
 
+    /// The output that only waits for the client.
+    pub(super) fn output_bytes(&self) -> usize {
+        self.output.len()
+    }
+
     /// Whether nothing depends on its next link yet.
     pub(super) fn is_idle(&self) -> bool {
         !self.saved.is_waiting() && !self.has_input_ended && !self.saved.checkpoint().has_pops
@@ -153,6 +158,15 @@ impl Relay {
     /// Whether it has a link that the node has yet to restore.
     pub(super) fn is_opening(&self) -> bool {
         self.link.as_ref().is_some_and(|link| !link.is_serving)
+    }
+
+    /// Says whether the caller has yet to dial, because other clients resume first. The link's deadline starts after
+    /// that. Meanwhile, the client's library may give up and send its requests again.
+    pub(super) fn set_queued(&mut self, is_queued: bool, now_ms: u64) {
+        self.is_delayed |= is_queued && self.saved.has_unanswered();
+        if let Some(link) = &mut self.link {
+            link.deadline_ms = (!is_queued).then(|| link.deadline_ms.unwrap_or(now_ms + OPENING_MAX_MS));
+        }
     }
 
     /// Whether the caller should read from the client. Many clients send a whole pipeline before they read, and the

@@ -177,6 +177,23 @@ fn the_last_write_of_a_closed_client_runs_unless_it_was_delayed() {
 }
 
 #[test]
+fn a_queued_link_has_no_deadline_and_sends_nothing_for_a_client_that_has_given_up() {
+    let mut relay = Relay::new([7; 16]);
+    steps(&mut relay, 0, Ok(leader(1)));
+    steps(&mut relay, 0, Ok(leader(2)));
+    assert_eq!(steps(&mut relay, 1000, Ok(leader(2))), [Step::Dial(1)]);
+    relay.set_queued(true, 1000);
+    assert_eq!(relay.deadline_ms(), None);
+    relay.on_input(REQUEST);
+    relay.set_queued(true, 1000);
+    relay.on_input_ended();
+    assert_eq!(
+        steps(&mut relay, 2000, Ok(leader(2))).first(),
+        Some(&Step::HangUp)
+    );
+}
+
+#[test]
 fn a_proxy_that_stops_during_a_failover_resumes_only_the_requests_in_flight() {
     let mut relay = in_flight();
     relay.stop();

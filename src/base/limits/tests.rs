@@ -81,6 +81,7 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("unread for # seconds", PROXY_PATIENCE_MS / 1000),
     ("Journal of replies, per node | $", JOURNAL_BYTES),
     ("after # unacknowledged", UNACKNOWLEDGED_MAX),
+    ("after # if they return", UNACKNOWLEDGED_EXCHANGES_MAX),
     ("replies in that journal | $", JOURNAL_MAX_BYTES),
     ("reply to a write, in that journal | # elements", RECORD_ELEMENTS_MAX),
 };

@@ -38,7 +38,7 @@ impl Releases {
         }
         self.last_at = log.now.ticks;
         log.links.journal().expire(log.time_ms());
-        if log.raft.has_committed_in_term() && !log.holds_requests() && log.store.level() >= FeatureLevel::V9
+        if log.raft.has_committed_in_term() && log.accepts_streams() && log.store.level() >= FeatureLevel::V9
         {
             let clients = log.links.journal().take_releasable(CLIENTS_MAX);
             if !clients.is_empty() {

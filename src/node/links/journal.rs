@@ -116,7 +116,7 @@ impl Journal {
     }
 
     pub(in crate::node) fn bytes(&self) -> usize {
-        let bytes = lock(&self.records).bytes;
+        let bytes = lock(&self.records).total.own_bytes;
         bytes + lock(&self.pops).bytes()
     }
 
@@ -214,18 +214,20 @@ impl Recording {
             .db(db)
             .read_within(&read, &User::ANONYMOUS, time_ms, &mut budget);
         let kept = if budget.is_exceeded() {
-            let store = store.view().select(db).excerpt(&read);
-            Excerpt {
-                read,
-                db,
-                store,
-                time_ms,
-            }
-            .into()
+            let (store, bytes) = store.view().select(db).excerpt(&read);
+            Kept::of_excerpt(
+                Excerpt {
+                    read,
+                    db,
+                    store,
+                    time_ms,
+                },
+                bytes,
+            )
         } else {
             Kept::of_read(&reply)
         };
-        self.work += (budget.work_done() as usize).max(kept.bytes());
+        self.work += (budget.work_done() as usize).max(kept.size().own_bytes);
         kept
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! A record is needed until its proxy has acknowledged the reply. The client's next note says so. For a client that
 //! has stopped writing, the leader appends a *release*, but only while the journal is *crowded*: above its usual size,
-//! or sharing values with the state. A crowded journal also drops the records that no link can still ask for. It drops others
-//! only at its limit, which follows the node's free memory.
+//! including the values that it shares with the state. A crowded journal also drops the records that a proxy would have
+//! given up. It drops others only at its limit, which follows the node's free memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, Range};
@@ -26,6 +26,9 @@ const EXCERPT_BYTES: usize = 4 << 10;
 /// The approximate length of an encoded element, without its string.
 const ELEMENT_BYTES: usize = 8;
 
+/// Many records can share one value, which the state usually has too. So shared values cause no eviction for this long.
+const SHARED_MIN_MS: u64 = 5000;
+
 /// A client's token, and the number of its request.
 pub(super) type Key = (u128, u64);
 
@@ -34,12 +37,19 @@ pub(super) type Key = (u128, u64);
 pub(crate) enum Kept {
     /// A copy, which keeps neither an entry nor a deleted value alive.
     Encoded(Bytes),
-    /// A reply that is too long to copy on the event loop, and the memory that it does not share with the state.
-    Shared(Arc<Large<Reply>>, usize),
+    /// A reply that is too long to copy on the event loop.
+    Shared(Arc<Large<Reply>>, Size),
     /// A read that is too large or too costly for the event loop. It runs only if a link asks for it.
-    Excerpt(Arc<Large<Excerpt>>),
+    Excerpt(Arc<Large<Excerpt>>, Size),
     /// The reply was too large.
     Nothing,
+}
+
+/// The memory that only records have, and that of the values which they share with the state or keep alive.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Size {
+    pub(super) own_bytes: usize,
+    shared_bytes: usize,
 }
 
 /// A read, with its keys as they were at its time.
@@ -71,12 +81,6 @@ impl<T: Send> Drop for Large<T> {
     }
 }
 
-impl From<Excerpt> for Kept {
-    fn from(excerpt: Excerpt) -> Kept {
-        Kept::Excerpt(Arc::new(Large(Some(Box::new(excerpt)))))
-    }
-}
-
 impl Kept {
     /// The reply to a write, which may be the only owner of its values.
     pub(super) fn of_write(reply: &Reply) -> Kept {
@@ -92,27 +96,39 @@ impl Kept {
         if reply.size(ELEMENT_BYTES, Reply::text_bytes) <= copied_max_bytes {
             Kept::Encoded(encode_reply(reply))
         } else if reply.size(1, |_| 0) <= RECORD_ELEMENTS_MAX {
-            let shared = Large(Some(Box::new(reply.clone())));
-            Kept::Shared(Arc::new(shared), reply.size(size_of::<Reply>(), owned_bytes))
+            let own_bytes = reply.size(size_of::<Reply>(), owned_bytes);
+            let shared_bytes = reply.size(size_of::<Reply>(), Reply::text_bytes) - own_bytes;
+            Kept::Shared(
+                Arc::new(Large(Some(Box::new(reply.clone())))),
+                Size {
+                    own_bytes,
+                    shared_bytes,
+                },
+            )
         } else {
             Kept::Nothing
         }
     }
 
-    /// Whether it can keep values alive that the state has dropped.
-    fn is_sharing(&self) -> bool {
-        matches!(self, Kept::Shared(..) | Kept::Excerpt(_))
+    /// `key_bytes` is the size of its keys. Writes rarely replace all of a huge one, so only a part of that counts.
+    pub(super) fn of_excerpt(excerpt: Excerpt, key_bytes: u64) -> Kept {
+        let size = Size {
+            own_bytes: EXCERPT_BYTES,
+            shared_bytes: key_bytes.min(JOURNAL_BYTES as u64) as usize,
+        };
+        Kept::Excerpt(Arc::new(Large(Some(Box::new(excerpt)))), size)
     }
 
     /// The memory of its record.
-    pub(super) fn bytes(&self) -> usize {
-        RECORD_BYTES
-            + match self {
-                Kept::Encoded(bytes) => bytes.len(),
-                Kept::Shared(_, bytes) => *bytes,
-                Kept::Excerpt(_) => EXCERPT_BYTES,
-                Kept::Nothing => 0,
-            }
+    pub(super) fn size(&self) -> Size {
+        let mut size = Size::default();
+        match self {
+            Kept::Encoded(bytes) => size.own_bytes = bytes.len(),
+            Kept::Shared(_, known) | Kept::Excerpt(_, known) => size = *known,
+            Kept::Nothing => {}
+        }
+        size.own_bytes += RECORD_BYTES;
+        size
     }
 }
 
@@ -128,9 +144,7 @@ pub(super) struct Records {
     by_request: BTreeMap<Key, (Origin, Kept)>,
     /// By the index of their entries.
     by_age: BTreeSet<(u64, Key)>,
-    pub(super) bytes: usize,
-    /// The records that share values.
-    sharing: usize,
+    pub(super) total: Size,
     usual_bytes: usize,
     max_bytes: usize,
     /// The latest log time that it has seen.
@@ -148,8 +162,7 @@ impl Default for Records {
         Records {
             by_request: BTreeMap::new(),
             by_age: BTreeSet::new(),
-            bytes: 0,
-            sharing: 0,
+            total: Size::default(),
             usual_bytes: JOURNAL_BYTES,
             // Until the node has measured its memory, as while it replays its log.
             max_bytes: JOURNAL_BYTES + REQUEST_MAX_BYTES,
@@ -167,11 +180,11 @@ pub(super) fn bucket(token: u128) -> Bucket {
 
 impl Records {
     pub(super) fn is_oversized(&self) -> bool {
-        self.bytes > self.usual_bytes
+        self.total.own_bytes > self.usual_bytes
     }
 
     pub(super) fn is_crowded(&self) -> bool {
-        self.is_oversized() || self.sharing > 0
+        self.total.own_bytes + self.total.shared_bytes > self.usual_bytes
     }
 
     /// A client's records for these numbers.
@@ -192,11 +205,11 @@ impl Records {
 
     pub(super) fn insert(&mut self, key: Key, origin: Origin, mut kept: Kept) {
         self.remove(key);
-        if kept.bytes() > self.max_bytes {
+        if kept.size().own_bytes > self.max_bytes {
             kept = Kept::Nothing;
         }
-        self.bytes += kept.bytes();
-        self.sharing += usize::from(kept.is_sharing());
+        self.total.own_bytes += kept.size().own_bytes;
+        self.total.shared_bytes += kept.size().shared_bytes;
         self.by_request.insert(key, (origin, kept));
         self.by_age.insert((origin.index, key));
         self.evict(origin.time_ms);
@@ -204,8 +217,8 @@ impl Records {
 
     fn remove(&mut self, key: Key) {
         if let Some((origin, kept)) = self.by_request.remove(&key) {
-            self.bytes -= kept.bytes();
-            self.sharing -= usize::from(kept.is_sharing());
+            self.total.own_bytes -= kept.size().own_bytes;
+            self.total.shared_bytes -= kept.size().shared_bytes;
             self.by_age.remove(&(origin.index, key));
         }
     }
@@ -244,7 +257,7 @@ impl Records {
         self.now_ms = self.now_ms.max(now_ms);
         while self.is_crowded()
             && let Some(&(index, key)) = self.by_age.first()
-            && (self.bytes > self.max_bytes || self.is_expired(key))
+            && self.age_ms(key) >= self.kept_ms()
         {
             self.remove(key);
             self.free((key.0, 0));
@@ -252,8 +265,17 @@ impl Records {
         }
     }
 
-    fn is_expired(&self, key: Key) -> bool {
-        let origin = self.by_request.get(&key).map(|(origin, _)| origin);
-        origin.is_some_and(|origin| self.now_ms.saturating_sub(origin.time_ms) >= LINKED_POP_MS)
+    fn age_ms(&self, key: Key) -> u64 {
+        let record = self.by_request.get(&key);
+        record.map_or(0, |(origin, _)| self.now_ms.saturating_sub(origin.time_ms))
+    }
+
+    /// For how long a crowded journal keeps a record.
+    fn kept_ms(&self) -> u64 {
+        match self.max_bytes.checked_sub(self.total.own_bytes) {
+            None => 0,
+            Some(free_bytes) if free_bytes < self.total.shared_bytes => SHARED_MIN_MS,
+            Some(_) => LINKED_POP_MS,
+        }
     }
 }

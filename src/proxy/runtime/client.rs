@@ -138,6 +138,7 @@ impl Client<'_> {
     }
 
     fn count_buffers(&mut self, now_ms: u64) {
+        self.share.set_output(self.relay.output_bytes(), now_ms);
         let room = self
             .share
             .set(self.relay.bytes(), self.relay.needs_turn(), now_ms);
@@ -175,14 +176,16 @@ impl Client<'_> {
 
     /// The same for the link.
     fn move_frames(&mut self, cx: &mut Context<'_>, now_ms: u64) -> bool {
-        if let Some(place) = &mut self.place
-            && self
+        if let Some(place) = &mut self.place {
+            let is_queued = self
                 .proxy
                 .pacing
                 .poll(place, self.relay.is_idle(), cx)
-                .is_pending()
-        {
-            return false;
+                .is_pending();
+            self.relay.set_queued(is_queued, now_ms);
+            if is_queued {
+                return false;
+            }
         }
         let moved = match &mut self.upstream {
             Upstream::None => Poll::Pending,

@@ -2,18 +2,22 @@
 //!
 //! A request or a reply survives a failover only if the proxy holds all of it. Many large ones that arrive together
 //! would exceed the limit before any is complete. So above half of the limit, one client at a time has the *turn* to
-//! grow beyond its allowance. A client that has waited for long takes the turn over, because its holder may have
-//! stalled, or may be waiting for memory that the other clients hold on the node.
+//! grow beyond its allowance. The next turn waits while slow clients read the replies that leave no room for it.
+//!
+//! A client that has waited for long takes the turn over. Its holder may have stalled, or may be waiting for memory that
+//! the other clients hold on the node, and the node closes a client whose output nobody reads.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::base::limits::{ALLOWANCE_BYTES, PROXY_HELD_MAX_BYTES};
 use crate::base::lock;
 use crate::base::platform::{purge, release_empty_pages};
 use crate::proxy::relay::Room;
 
-/// How long a client waits for the turn, and how often it looks.
+/// How long a client waits for the turn, how long while others free memory by reading, and how often it looks.
 const TURN_WAIT_MS: u64 = 1000;
+const READERS_WAIT_MS: u64 = 5000;
 const TURN_POLL_MS: u64 = 5;
 
 /// Memory returns to the system once the buffers have stayed this far below their peak for this long.
@@ -32,6 +36,9 @@ struct Totals {
     peak_bytes: usize,
     last_id: u64,
     turn: Option<u64>,
+    /// The clients whose output exceeds the allowance, and when any such output has last changed.
+    readers: usize,
+    read_at_ms: u64,
 }
 
 /// One client's part.
@@ -39,6 +46,7 @@ pub(super) struct Share {
     memory: Memory,
     id: u64,
     bytes: usize,
+    output_bytes: usize,
     waiting_since_ms: Option<u64>,
 }
 
@@ -61,6 +69,7 @@ impl Memory {
             memory: self.clone(),
             id: totals.last_id,
             bytes: 0,
+            output_bytes: 0,
             waiting_since_ms: None,
         }
     }
@@ -85,7 +94,26 @@ impl Memory {
     }
 }
 
+impl Totals {
+    /// Whether the largest reply would not fit now, but memory is being freed.
+    fn awaits_readers(&self, now_ms: u64) -> bool {
+        let lacks_room = self.bytes + PROXY_HELD_MAX_BYTES.min(self.max_bytes / 2) > self.max_bytes;
+        lacks_room && self.readers > 0 && now_ms < self.read_at_ms + TURN_WAIT_MS
+    }
+}
+
 impl Share {
+    /// Records how much of the client's memory it has yet to read.
+    pub(super) fn set_output(&mut self, bytes: usize, now_ms: u64) {
+        let before = std::mem::replace(&mut self.output_bytes, bytes);
+        let [was_large, is_large] = [before, bytes].map(|bytes| bytes >= ALLOWANCE_BYTES);
+        if bytes != before && (was_large || is_large) {
+            let totals = &mut *lock(&self.memory.0);
+            totals.readers = totals.readers + usize::from(is_large) - usize::from(was_large);
+            totals.read_at_ms = now_ms.max(totals.read_at_ms);
+        }
+    }
+
     /// Records the client's size. `needs_turn` says whether it is beyond its allowance.
     pub(super) fn set(&mut self, bytes: usize, needs_turn: bool, now_ms: u64) -> Room {
         let totals = &mut *lock(&self.memory.0);
@@ -95,15 +123,21 @@ impl Share {
         let is_scarce = totals.bytes > totals.max_bytes / 2;
         let competes = needs_turn && is_scarce;
         totals.turn.take_if(|holder| *holder == self.id && !competes);
+        let awaits_readers = totals.awaits_readers(now_ms);
+        let wait_ms = if awaits_readers {
+            READERS_WAIT_MS
+        } else {
+            TURN_WAIT_MS
+        };
         let has_waited = self
             .waiting_since_ms
-            .is_some_and(|since| now_ms >= since + TURN_WAIT_MS);
-        totals.turn.take_if(|_| competes && has_waited);
-        // A client whose requests have all arrived does not grow, and leaves the turn to the others.
-        if competes && bytes > before {
-            totals.turn.get_or_insert(self.id);
+            .is_some_and(|since| now_ms >= since + wait_ms);
+        // A client whose requests have all arrived does not grow, and leaves a free turn to the others.
+        let is_free = totals.turn.is_none() && !awaits_readers;
+        if competes && if is_free { bytes > before } else { has_waited } {
+            totals.turn = Some(self.id);
         }
-        let lacks_turn = competes && totals.turn.is_some_and(|holder| holder != self.id);
+        let lacks_turn = competes && !is_free && totals.turn != Some(self.id);
         self.waiting_since_ms = lacks_turn.then(|| self.waiting_since_ms.unwrap_or(now_ms));
         Room {
             is_scarce,
@@ -120,6 +154,7 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
+        self.set_output(0, 0);
         self.set(0, false, 0);
     }
 }
@@ -141,6 +176,18 @@ mod tests {
         assert!(second.set(22, true, 2).is_full);
         drop((first, second));
         assert_eq!(memory.bytes(), 1);
+    }
+
+    #[test]
+    fn the_next_turn_waits_while_a_client_reads_what_fills_the_memory() {
+        let memory = Memory::new(1 << 20);
+        let [mut reader, mut next] = [(); 2].map(|()| memory.share());
+        reader.set(900_000, false, 0);
+        for now_ms in (0..READERS_WAIT_MS).step_by(500) {
+            reader.set_output(900_000 - now_ms as usize, now_ms);
+            assert!(next.set(20_000, true, now_ms).lacks_turn);
+        }
+        assert!(!next.set(20_000, true, READERS_WAIT_MS).lacks_turn);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! While the journal is oversized, a client may add only a few records to it. It waits only for its own proxy.
 
-use crate::base::limits::{LARGE_BYTES, UNACKNOWLEDGED_MAX};
+use crate::base::limits::{LARGE_BYTES, UNACKNOWLEDGED_EXCHANGES_MAX, UNACKNOWLEDGED_MAX};
 use crate::client::commands::Action;
 use crate::client::connection::state::link::Class;
 use crate::client::connection::state::{Context, Request};
@@ -24,9 +24,11 @@ pub(super) fn holds_back(cx: &mut Context<'_>, request: &Request) -> bool {
         _ => return cx.pipeline.has_pending_watch(),
     };
     let acknowledged = link.pipe.lock().acknowledged;
-    let least = match cx.service.node.links().journal().is_oversized() {
-        true => (cx.pipeline.next_ticket() + 1).saturating_sub(UNACKNOWLEDGED_MAX),
-        false => 0,
+    let most = match cx.service.node.links().journal().is_oversized() {
+        true if request.action.as_ref().is_ok_and(Action::returns_values) => UNACKNOWLEDGED_EXCHANGES_MAX,
+        true => UNACKNOWLEDGED_MAX,
+        false => u64::MAX,
     };
+    let least = (cx.pipeline.next_ticket() + 1).saturating_sub(most);
     link.unacknowledged.holds_back(acknowledged, least, carries_reads)
 }

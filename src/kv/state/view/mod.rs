@@ -368,18 +368,20 @@ impl View {
         self.store_of(self.selected.map.clone())
     }
 
-    /// The same for one read. It keeps only the keys that the read names alive, unless that names none.
-    pub(crate) fn excerpt(&self, read: &Read) -> Store {
+    /// The same for one read. It keeps only the keys that the read names alive, unless that names none. Also returns
+    /// at least their size.
+    pub(crate) fn excerpt(&self, read: &Read) -> (Store, u64) {
         if !read.has_fixed_keys() {
-            return self.keys_only();
+            return (self.keys_only(), self.bytes);
         }
-        let mut map = Tree::default();
+        let (mut map, mut bytes) = (Tree::default(), 0);
         for key in read.scope().keys().map(|name| Key::new(name)) {
             if let Some(record) = self.selected.map.get(&key) {
+                bytes += record.bytes() as u64;
                 map.insert(key, record.clone());
             }
         }
-        self.store_of(map)
+        (self.store_of(map), bytes)
     }
 
     fn store_of(&self, map: Tree<Key, Record>) -> Store {

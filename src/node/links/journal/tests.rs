@@ -49,7 +49,7 @@ impl Node {
         let reply = |kept| match kept {
             Kept::Encoded(bytes) => Some(decode_reply(bytes).unwrap()),
             Kept::Shared(reply, _) => reply.as_deref().cloned(),
-            Kept::Excerpt(excerpt) => excerpt.as_deref().map(
+            Kept::Excerpt(excerpt, _) => excerpt.as_deref().map(
                 |Excerpt {
                      read,
                      db,
@@ -121,11 +121,26 @@ fn a_costly_read_keeps_only_its_keys_and_sees_no_later_write() {
     node.apply(0, 0, 0, &[&format!("SADD s{members}"), "SET other v"]);
     node.apply(0, 2, 2, &["SINTERCARD 2 s s", "SREM s 7", "FLUSHDB"]);
     assert_eq!(node.replies()[0], (2, Some(Reply::Integer(5000))));
-    let Some(Kept::Excerpt(excerpt)) = node.1.recover(1, 2, 0).replies.remove(&2) else {
+    let Some(Kept::Excerpt(excerpt, _)) = node.1.recover(1, 2, 0).replies.remove(&2) else {
         panic!("the read has run")
     };
     assert_eq!(excerpt.as_deref().unwrap().store.len(), 1);
-    assert!(node.1.is_crowded() && !node.1.is_oversized());
+}
+
+#[test]
+fn shared_values_count_but_evict_no_recent_record() {
+    let (mut node, set) = (Node::new(), format!("SET k {}", "x".repeat(LARGE_BYTES / 2)));
+    node.apply(0, 0, 0, &[&set]);
+    node.apply(0, 1, 1, &["GET k", "GET k", "DEL k"]);
+    node.1.expire(2 * LINKED_POP_MS);
+    assert!(!node.1.is_crowded() && node.replies().len() == 3);
+    let time_ms = 2 * LINKED_POP_MS;
+    node.apply(time_ms, 4, 4, &[&set]);
+    node.apply(time_ms, 5, 5, &["GET k", "GET k", "DEL k"]);
+    node.1.limit_memory(LARGE_BYTES, Some(LARGE_BYTES));
+    assert!(node.1.is_crowded() && !node.1.is_oversized() && node.replies().len() == 3);
+    node.1.expire(time_ms + LINKED_POP_MS / 2);
+    assert!(!node.1.is_crowded());
 }
 
 #[test]

@@ -109,7 +109,7 @@ impl Resent {
             let outcome = match record {
                 Kept::Encoded(bytes) => decode_reply(bytes).ok().map(Outcome::Reply),
                 Kept::Shared(reply, _) => reply.as_deref().cloned().map(Outcome::Reply),
-                Kept::Excerpt(excerpt) => excerpt
+                Kept::Excerpt(excerpt, _) => excerpt
                     .as_deref()
                     .and_then(|read| node.view_of(read))
                     .map(Outcome::View),
