@@ -165,7 +165,7 @@ impl Systemd {
         self.notify(&[NotifyState::Stopping, NotifyState::Status(why)]);
     }
 
-    /// Extends the stop timeout by `node.stop_delay`, so that the unit suits every value.
+    /// Extends the stop timeout by the time for which the process serves on, so that the unit suits every value.
     pub(crate) fn delay_stop(&self, delay: Duration) {
         if !delay.is_zero() {
             let timeout_us = u32::try_from((delay + STOP_TIMEOUT).as_micros()).unwrap_or(u32::MAX);

@@ -14,6 +14,8 @@ services:
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     restart: unless-stopped
+    # The proxy serves its remaining clients for up to 30 s, and then waits up to 5 s for the replies in flight.
+    stop_grace_period: 40s
     # Compose stops a service before those that it depends on, so the nodes serve until the application has ended.
     depends_on: [raftline-0, raftline-1, raftline-2]
 
@@ -23,6 +25,8 @@ services:
       REDIS_URL: redis://proxy:6379
     # The application logs in with this, as it would on a node.
     secrets: [password]
+    # Workers need this time to finish or return their jobs.
+    stop_grace_period: 30s
     # Compose then stops the proxy after the application.
     depends_on:
       proxy: {condition: service_healthy}

@@ -10,12 +10,15 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: app}
     spec:
+      # The proxy serves its remaining clients for up to 30 s, and then waits up to 5 s for the replies in flight.
+      terminationGracePeriodSeconds: 40
       initContainers:
         - name: raftline-proxy
           # Makes it a sidecar, which starts before the application and stops after it.
           restartPolicy: Always
           image: raftline:local
-          args: [proxy, "--listen=127.0.0.1:6379", "--admin=0.0.0.0:7240"]
+          # Both ports accept IPv4 and IPv6.
+          args: [proxy, "--listen=127.0.0.1:6379", "--admin=[::]:7240"]
           env:
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}

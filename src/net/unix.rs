@@ -39,6 +39,17 @@ impl SocketFile {
         u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777)
     }
 
+    /// Takes a name in `/etc/group`, or a number.
+    pub(crate) fn parse_group(name: &str) -> Result<u32, &'static str> {
+        let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+        let id = groups
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.split(':').nth(1));
+        id.unwrap_or(name)
+            .parse()
+            .map_err(|_| "expected a name in /etc/group, or a number")
+    }
+
     /// Replaces a socket that a killed server has left, but neither one in use nor a file of another type.
     pub(crate) fn listen(&self) -> io::Result<UnixSocket> {
         let (path, address) = (&self.path, SockAddr::unix(&self.path)?);
@@ -56,7 +67,8 @@ impl SocketFile {
         socket.bind(&address)?;
         // No client can connect before `listen`.
         if self.group.is_some() {
-            chown(path, None, self.group)?;
+            chown(path, None, self.group)
+                .map_err(|error| io::Error::new(error.kind(), format!("cannot set its group: {error}")))?;
         }
         if let Some(mode) = self.mode {
             fs::set_permissions(path, Permissions::from_mode(mode))?;

@@ -3,7 +3,7 @@
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
-//! | `discovery` | Which node leads, from what the nodes announce |
+//! | `choice`, `discovery` | Which cluster to follow and which node leads, from what the nodes announce |
 //! | `relay` | One client: its buffers, and when it gets a link or is closed |
 //! | `link`, `saved` | The frames of one link, and what the next would resume from |
 //! | `runtime` | Sockets, timers and counters; the clients' turns for memory and for resuming |
@@ -77,6 +77,7 @@
 //! | The note's encoding | `src/kv/apply/encoding/note.rs` |
 
 mod buffer;
+mod choice;
 mod discovery;
 mod link;
 mod relay;
@@ -88,4 +89,4 @@ mod tests;
 pub use discovery::{Discovery, Leader, Outage};
 pub use link::LinkError;
 pub use relay::{Close, Relay, Step};
-pub(crate) use runtime::{Options, Proxy, serve};
+pub(crate) use runtime::{GRACE_MAX, Options, Proxy, Readiness, Stop, serve};

@@ -11,7 +11,7 @@ use super::link::{Link, LinkError, take_frame};
 use super::saved::Saved;
 use crate::base::limits::{ALLOWANCE_BYTES, PROXY_HELD_MAX_BYTES, PROXY_PATIENCE_MS, PROXY_STATE_MAX_BYTES};
 use crate::net::SendQueue;
-use crate::wire::link::{Doubt, Members, Opening, Report, TOKEN_BYTES, ToProxy, WINDOW_BYTES};
+use crate::wire::link::{Doubt, Members, Opening, Referral, Report, TOKEN_BYTES, ToProxy, WINDOW_BYTES};
 
 /// How long a link may take until its first checkpoint, and from its last frame until the node closes it.
 const OPENING_MAX_MS: u64 = 10_000;
@@ -56,6 +56,8 @@ pub enum Close {
     NoLeader,
     /// The client reads nothing, although its buffer is full or the proxy's memory is scarce.
     Stalled,
+    /// The proxy has changed to another cluster, where the client's state has no meaning.
+    OtherCluster,
 }
 
 /// What the proxy counts or learns.
@@ -167,6 +169,11 @@ impl Relay {
         if let Some(link) = &mut self.link {
             link.deadline_ms = (!is_queued).then(|| link.deadline_ms.unwrap_or(now_ms + OPENING_MAX_MS));
         }
+    }
+
+    /// What may hold the client's login, if it waits for a node.
+    pub(super) fn login(&self) -> Option<Referral> {
+        self.saved.is_waiting().then(|| self.saved.login())
     }
 
     /// Whether the caller should read from the client. Many clients send a whole pipeline before they read, and the

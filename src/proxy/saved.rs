@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 use super::buffer::Buffer;
-use crate::wire::link::{Change, Checkpoint, Frame, Opening};
+use crate::base::limits::LOGIN_MAX_BYTES;
+use crate::wire::link::{Change, Checkpoint, Frame, Opening, Referral};
 
 /// The approximate memory of an entry, without its key and its value.
 const ENTRY_BYTES: usize = 96;
+
+/// How much of a client's input a node may search for a login.
+const LOGIN_INPUT_BYTES: usize = 4 << 10;
 
 #[derive(Default)]
 pub(super) struct Saved {
@@ -119,6 +123,22 @@ impl Saved {
             (self.state, self.state_bytes, self.has_dropped_state) = (BTreeMap::new(), 0, true);
         }
         self.is_overtaken = true;
+    }
+
+    /// The parts in which a node would find the client's login.
+    pub(super) fn login(&self) -> Referral {
+        let first = self.state.first_key_value();
+        Referral {
+            entry: first
+                .filter(|(_, value)| value.len() <= LOGIN_MAX_BYTES)
+                .map(|(key, value)| Change {
+                    key: key.clone().into(),
+                    value: Some(value.clone().into()),
+                    is_prefix: false,
+                }),
+            input: Bytes::copy_from_slice(self.input.get(..LOGIN_INPUT_BYTES).unwrap_or(&self.input)),
+            ..Referral::default()
+        }
     }
 
     /// Its part of a link's first frame, and the frames of the state.

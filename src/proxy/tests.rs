@@ -3,13 +3,11 @@
 use bytes::{Bytes, BytesMut};
 
 use super::relay::{OUTPUT_BYTES, Room};
-use super::{Close, Discovery, Leader, Outage, Relay, Step};
+use super::{Close, Leader, Outage, Relay, Step};
 use crate::base::limits::{ALLOWANCE_BYTES, PROXY_HELD_MAX_BYTES, PROXY_PATIENCE_MS};
 use crate::base::rng::Rng;
 use crate::net::SendQueue;
-use crate::wire::link::{
-    Announcement, Change, Checkpoint, Frame, GREETING, Standing, ToNode, ToProxy, WINDOW_BYTES,
-};
+use crate::wire::link::{Change, Checkpoint, Frame, GREETING, ToNode, ToProxy, WINDOW_BYTES};
 
 const REQUEST: &[u8] = b"INCR n\n";
 const NO_LEADER: Result<Leader, Outage> = Err(Outage::NoLeader);
@@ -271,28 +269,6 @@ fn a_client_without_the_turn_waits_beyond_its_allowance_unless_its_link_is_lost(
     assert!(!relay.wants_input() && !relay.wants_frames() && relay.output().is_empty());
     assert_eq!(steps(&mut relay, 0, Ok(leader(2))), [Step::HangUp, Step::Dial(1)]);
     assert!(relay.wants_input() && relay.wants_frames());
-}
-
-#[test]
-fn the_highest_term_of_the_first_cluster_leads() {
-    let mut discovery = Discovery::default();
-    for (node, cluster, term) in [("old", 1, 1), ("new", 1, 2), ("foreign", 2, 9)] {
-        let announcement = Announcement {
-            cluster_id: vec![cluster; 16].into(),
-            term,
-            standing: Standing::Leads.into(),
-            applied: 100 * term,
-        };
-        for byte in frame(|frame| frame.announcement = Some(Box::new(announcement))) {
-            discovery.on_bytes(&node, &[byte]).unwrap();
-        }
-    }
-    assert_eq!(
-        (discovery.leader(), discovery.target(0)),
-        (Ok(leader(2)), Some(&"new"))
-    );
-    ["old", "new"].iter().for_each(|node| discovery.on_lost(node));
-    assert_eq!(discovery.leader(), Err(Outage::OtherCluster));
 }
 
 #[test]

@@ -72,6 +72,7 @@ use self::redis_files::Saver;
 use self::reload::Reloader;
 pub(crate) use self::signals::Signals;
 pub(crate) use self::startup::{Change, Prepared, Startup};
+pub(crate) use self::watch::{POLL_INTERVAL, Watch};
 
 /// The longest graceful stop, beyond a configured `node.stop_delay`. With the exit, that is less than 5 s.
 const STOP_MAX: Duration = Duration::from_millis(4500);

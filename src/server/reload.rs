@@ -5,14 +5,13 @@
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::users_digest::users_digest;
-use super::watch::Watch;
+use super::watch::{POLL_INTERVAL, Watch};
 use super::{Health, Ports, Running};
 use crate::client::Service;
 use crate::config::Config;
@@ -20,9 +19,6 @@ use crate::logging::Logging;
 use crate::net::TlsFiles;
 use crate::node::Node;
 use crate::systemd::Systemd;
-
-/// A change takes effect at the second poll after it.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads files on a blocking thread, and applies them on the event loop.
 pub(super) struct Reloader<'a> {

@@ -5,11 +5,15 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
+/// A change takes effect at the second poll after it.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Files that are only valid together.
-pub(super) struct Watch {
+pub(crate) struct Watch {
     paths: Vec<PathBuf>,
     /// The files at the last poll.
     seen: Vec<Option<Stamp>>,
@@ -44,7 +48,7 @@ fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
 }
 
 impl Watch {
-    pub(super) fn new(paths: Vec<PathBuf>) -> Watch {
+    pub(crate) fn new(paths: Vec<PathBuf>) -> Watch {
         Watch {
             paths,
             seen: Vec::new(),
@@ -55,7 +59,7 @@ impl Watch {
 
     /// Returns the result of `load` if the files are not those in use, and did not change from the previous poll until
     /// `load` returned. All file access is on a blocking thread.
-    pub(super) async fn poll<T: Send + 'static>(
+    pub(crate) async fn poll<T: Send + 'static>(
         &mut self,
         load: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
@@ -76,7 +80,7 @@ impl Watch {
 
     /// Records whether the last value from [`Watch::poll`] is now in use, and returns an error that is new. After an
     /// error each poll tries again, because a certificate may become valid without a change.
-    pub(super) fn record(&mut self, result: anyhow::Result<()>) -> Option<String> {
+    pub(crate) fn record(&mut self, result: anyhow::Result<()>) -> Option<String> {
         let error = result.err().map(|error| format!("{error:#}"));
         self.loaded = match error {
             Some(_) => Vec::new(),

@@ -20,7 +20,7 @@ pub(crate) const CHANGE_MAX_BYTES: usize = 1 << 20;
 
 pub(crate) const LENGTH_BYTES: usize = 4;
 
-/// What a proxy sends. The first frame has `watches` or `opening`.
+/// What a proxy sends. The first frame has `watches`, `opening` or `referral`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ToNode {
     /// Asks for announcements. The connection serves no client.
@@ -39,6 +39,30 @@ pub(crate) struct ToNode {
     pub(crate) ends: bool,
     #[prost(message, optional, tag = "6")]
     pub(crate) report: Option<Report>,
+    #[prost(message, optional, boxed, tag = "15")]
+    pub(crate) referral: Option<Box<Referral>>,
+}
+
+/// Asks for [`ToProxy::leader`], on a connection of its own. The first frame has only the cluster's ID. A node of that
+/// cluster responds with an empty frame, and the second then has what may hold a client's login.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(crate) struct Referral {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) cluster_id: Bytes,
+    /// The first entry of the client's state.
+    #[prost(message, optional, tag = "2")]
+    pub(crate) entry: Option<Change>,
+    /// The start of its input from [`Checkpoint::kept`].
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) input: Bytes,
+}
+
+/// The input may hold a password.
+impl std::fmt::Debug for Referral {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Referral").finish_non_exhaustive()
+    }
 }
 
 /// Starts a link. No input may precede the node's first [`ToProxy::window`].
@@ -110,6 +134,9 @@ pub(crate) struct ToProxy {
     pub(crate) announcement: Option<Box<Announcement>>,
     #[prost(message, optional, boxed, tag = "9")]
     pub(crate) members: Option<Box<Members>>,
+    /// The leader's client address, for a [`Referral`] with a valid login.
+    #[prost(string, tag = "15")]
+    pub(crate) leader: String,
 }
 
 /// A point from which another link can continue. The default is the start of a connection.
@@ -191,6 +218,9 @@ pub(crate) struct Announcement {
     /// A floor for every request that has not been sent yet. It spares idle links their periodic checkpoints.
     #[prost(uint64, tag = "4")]
     pub(crate) applied: u64,
+    /// Whether the node knows the leader of that term, and so could give a [`Referral`].
+    #[prost(bool, tag = "5")]
+    pub(crate) has_leader: bool,
 }
 
 /// Whether a node accepts links, or else why not.

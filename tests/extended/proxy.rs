@@ -1,22 +1,19 @@
 //! `raftline proxy` on real sockets. The simulation has the races between links and leaders.
 
+mod discovery;
 mod failovers;
 mod large_values;
+mod process;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::os::unix::fs::MetadataExt;
-use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
 use support::client::{Client, Reply};
 use support::cluster::{Cluster, Host};
-use support::process::KillOnDrop;
 use support::sidecar::Sidecar;
-use support::tools::raftline;
-use support::wait::{SOON, wait_for, wait_until};
-use support::{resp, transcript};
+use support::transcript;
+use support::wait::{SOON, wait_for};
 
 use crate::backup::tool;
 use crate::tls::Authority;
@@ -118,19 +115,7 @@ fn requests_wait_for_a_cluster_that_starts_later_and_uses_tls() {
 }
 
 #[test]
-fn a_proxy_says_why_it_cannot_use_a_cluster() {
-    let mut cluster = Cluster::builder(1).start();
-    let proxy = Sidecar::start(&cluster.addresses(), &[]);
-    wait_for("a write through the proxy", SOON, || {
-        (proxy.client().call("SET k v").ok()? == Reply::ok()).then_some(())
-    });
-    cluster.kill_9(1);
-    cluster.wipe(1);
-    cluster.restart(1);
-    proxy.await_page("/readyz", "another cluster");
-    assert_eq!(proxy.client().call("PING").unwrap().code(), Some("CLUSTERDOWN"));
-    drop((proxy, cluster));
-
+fn a_proxy_says_that_it_cannot_use_a_shard() {
     let shard = Cluster::builder(1).set("shard", "slots = \"0-99\"").start();
     Sidecar::start(&shard.addresses(), &[]).await_page("/readyz", "has shards");
 }
@@ -153,8 +138,8 @@ fn a_proxy_limits_its_clients_and_cancels_their_waits_when_it_stops() {
     worker.send("BLPOP jobs 0").unwrap();
     await_waiter(&mut direct);
     assert_eq!(proxy.client().receive().unwrap().code(), Some("ERR"));
-    kill_process(Pid::from_child(&proxy.process.0), Signal::TERM).unwrap();
-    assert!(wait_for("the exit", SOON, || proxy.process.0.try_wait().unwrap()).success());
+    proxy.stop_now();
+    assert!(proxy.ended().success());
     expect(&mut direct, "RPUSH jobs first", Reply::Integer(1));
     expect(&mut direct, "LLEN jobs", Reply::Integer(1));
 }
@@ -173,33 +158,11 @@ fn a_proxy_that_stops_delivers_the_reply_to_each_write_that_has_run() {
         assert_eq!(line.unwrap(), format!(":{replies}"));
         let _ = (&stream).write_all(b"INCR n\n");
         if replies == 300 {
-            kill_process(Pid::from_child(&proxy.process.0), Signal::TERM).unwrap();
+            proxy.stop_now();
         }
     }
     assert!(replies >= 300);
     assert_eq!(cluster.call(1, "GET n"), Reply::text(replies.to_string()));
-}
-
-#[test]
-fn a_proxy_replaces_its_stale_unix_socket_and_keeps_other_users_out() {
-    let cluster = Cluster::start(1);
-    let path = cluster.folder().join("proxy.sock");
-    for count in ["1", "2"] {
-        let mut command = Command::new(raftline());
-        command
-            .args([
-                "proxy",
-                "--addr",
-                &cluster.client_address(1).to_string(),
-                "--listen",
-            ])
-            .arg(&path);
-        let _proxy = KillOnDrop(command.stderr(Stdio::null()).spawn().unwrap());
-        let mut client = wait_until("the socket", SOON, || resp::Connection::unix(&path));
-        client.send(b"INCR n\n").unwrap();
-        assert_eq!(client.receive().unwrap(), resp::Reply::Line(b':', count.into()));
-        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o660);
-    }
 }
 
 #[test]

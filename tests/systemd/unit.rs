@@ -257,7 +257,8 @@ fn the_proxys_unit_starts_before_the_node_and_hides_its_restart() {
     let replies = machine.sh(
         "echo RAFTLINE_ADDR=127.0.0.1 >/etc/raftline/proxy.env; systemctl start raftline-proxy
         bash -c 'exec 3<>/dev/tcp/127.0.0.1/6379
-            for n in 1 2; do systemctl restart raftline; echo INCR n >&3; head -n 1 <&3; done'",
+            for n in 1 2; do systemctl restart raftline; systemctl reload raftline-proxy
+                echo INCR n >&3; head -n 1 <&3; done'",
     );
     assert_eq!(Vec::from_iter(replies.split_whitespace()), [":1", ":2"]);
     machine.wait_for("journalctl -u raftline-proxy", "moving to the leader");

@@ -172,13 +172,17 @@ async fn restore_entry(
     }
 }
 
-async fn log_in(cx: &mut Context<'_>, saved: SavedLogin) -> Result<(), Error> {
-    let mut login = Login {
+pub(super) fn saved_login(saved: SavedLogin) -> Login {
+    Login {
         user: saved.user,
         is_named: true,
         password: Password::new(&saved.password),
         is_prepared: false,
-    };
+    }
+}
+
+async fn log_in(cx: &mut Context<'_>, saved: SavedLogin) -> Result<(), Error> {
+    let mut login = saved_login(saved);
     check::prepare_login(cx.service, &mut login, cx.session.mode(), &mut cx.confirmation).await?;
     update_session(
         cx,

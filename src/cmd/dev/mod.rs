@@ -19,15 +19,14 @@ use anyhow::{Context, anyhow};
 use clap::Args;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
-use super::proxy::default_options;
+use super::proxy::{default_options, with_ipv6_loopback};
 use super::{Failure, runtime, say};
 use crate::admin::Options;
 use crate::base::slot::SlotRange;
 use crate::base::words::counted;
 use crate::net;
-use crate::proxy::{self, Proxy};
+use crate::proxy::{self, Proxy, Stop};
 use crate::server::Signals;
 use console::Call;
 use directory::{CLUSTER_NAME, Directory};
@@ -120,8 +119,8 @@ async fn start_proxy(bind: Ipv4Addr, port: u16, plans: &[Plan]) -> anyhow::Resul
     );
     tokio::spawn(proxy::serve(
         Arc::new(proxy),
-        listener.into(),
-        CancellationToken::new(),
+        with_ipv6_loopback(listener),
+        Stop::default(),
     ));
     Ok(port)
 }

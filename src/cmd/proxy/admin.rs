@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
@@ -10,29 +11,53 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::reply::{Reply, method_not_allowed, plain, reply};
 use crate::admin::{Metrics, Options, Routes, serve_routes};
-use crate::proxy::Proxy;
+use crate::proxy::{Proxy, Readiness};
 
 struct Admin {
     proxy: Arc<Proxy>,
     metrics: Metrics,
+    stopping: CancellationToken,
+    readiness: Readiness,
+    /// The result of the last check, for the metrics.
+    is_ready: Arc<AtomicBool>,
 }
 
-pub(super) async fn serve(listener: TcpListener, proxy: Arc<Proxy>, stop: CancellationToken) {
-    let metrics = metrics(&proxy);
-    serve_routes(listener, Admin { proxy, metrics }, Options::default(), stop).await;
+/// Serves until the process exits, so that the pages also describe a proxy that is `stopping`.
+pub(super) async fn serve(listener: TcpListener, proxy: Arc<Proxy>, stopping: CancellationToken) {
+    let is_ready = Arc::default();
+    let admin = Admin {
+        metrics: metrics(&proxy, Arc::clone(&is_ready)),
+        proxy,
+        stopping,
+        readiness: Readiness::default(),
+        is_ready,
+    };
+    serve_routes(listener, admin, Options::default(), CancellationToken::new()).await;
+}
+
+impl Admin {
+    async fn check(&self) -> Result<(), String> {
+        let result = match self.stopping.is_cancelled() {
+            true => Err("the proxy is stopping".into()),
+            false => self.readiness.check(&self.proxy).await,
+        };
+        self.is_ready.store(result.is_ok(), Ordering::Relaxed);
+        result
+    }
 }
 
 impl Routes for Admin {
     async fn respond(self: Arc<Self>, request: Request<Incoming>, _: CancellationToken) -> Reply {
-        match (request.uri().path(), self.proxy.outage()) {
+        match request.uri().path() {
             _ if ![Method::GET, Method::HEAD].contains(request.method()) => method_not_allowed("GET, HEAD"),
-            ("/healthz", _) => plain(StatusCode::OK, "ok\n".into()),
-            ("/readyz", None) => plain(StatusCode::OK, "ready\n".into()),
-            ("/readyz", Some(outage)) => {
-                plain(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {outage}\n"))
-            }
-            // Off the event loop, because counting the open files takes longer with each client.
-            ("/metrics", _) => {
+            "/healthz" => plain(StatusCode::OK, "ok\n".into()),
+            "/readyz" => match self.check().await {
+                Ok(()) => plain(StatusCode::OK, "ready\n".into()),
+                Err(reason) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
+            },
+            "/metrics" => {
+                let _ = self.check().await;
+                // Off the event loop, because counting the open files takes longer with each client.
                 match tokio::task::spawn_blocking(move || self.metrics.page_without_node()).await {
                     Ok(Ok(page)) => reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page),
                     _ => plain(
@@ -49,7 +74,7 @@ impl Routes for Admin {
     }
 }
 
-fn metrics(proxy: &Arc<Proxy>) -> Metrics {
+fn metrics(proxy: &Arc<Proxy>, is_ready: Arc<AtomicBool>) -> Metrics {
     fn of<T>(proxy: &Arc<Proxy>, read: fn(&Proxy) -> T) -> impl Fn() -> T + use<T> {
         let proxy = Arc::clone(proxy);
         move || read(&proxy)
@@ -63,8 +88,8 @@ fn metrics(proxy: &Arc<Proxy>) -> Metrics {
     let mut metrics = Metrics::new();
     metrics.gauge(
         "proxy_has_leader",
-        "Whether the proxy knows a leader",
-        of(proxy, |proxy| proxy.outage().is_none().into()),
+        "Whether the proxy is ready: it is not stopping, and a leader accepts its links",
+        move || is_ready.load(Ordering::Relaxed).into(),
     );
     metrics.gauge(
         "proxy_clients",

@@ -1,14 +1,15 @@
-//! `raftline proxy`: the command line, the listeners and the signals.
+//! `raftline proxy`: the command line and the signals.
 
 mod admin;
+mod listen;
+mod tls;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use clap::{Args, value_parser};
 use rustix::process::Signal;
-use tokio_util::sync::CancellationToken;
 
 use super::{Failure, address_or_path, runtime};
 use crate::base::address::{is_address, is_socket_path};
@@ -17,10 +18,10 @@ use crate::base::units::parse_size;
 use crate::config::{Log, LogFormat};
 use crate::logging::Logging;
 use crate::net::unix::SocketFile;
-use crate::net::{self, Sockets, TlsClient};
-use crate::proxy::{self, Options, Proxy};
+use crate::proxy::{self, GRACE_MAX, Options, Proxy, Stop};
 use crate::server::{Signals, raise_file_limit};
 use crate::systemd::Systemd;
+pub(super) use listen::with_ipv6_loopback;
 
 /// The files for the watches, the admin port and the runtime. Each client takes two more.
 const RESERVED_FILES: usize = 128;
@@ -34,13 +35,22 @@ const BUFFERED_DEFAULT_MAX_BYTES: u64 = 256 << 20;
 Run it beside an application, which connects to it as to one plain Redis. When the leader fails, the proxy continues
 each connection on the next one, and no write runs twice. It has no password: each client logs in as it would on a node.
 
+SIGHUP reloads the TLS files. After SIGTERM, it serves on until it has had no client for 2 s, or for 30 s. A second
+signal ends that wait.
+
 Example:
   raftline proxy --listen 127.0.0.1:6379 --addr node1,node2,node3")]
 pub(super) struct Arguments {
-    /// Where applications connect; a path names a Unix socket for the proxy's user and group
+    /// Where applications connect; 127.0.0.1 includes ::1, and a path names a Unix socket
     #[arg(long, value_name = "HOST:PORT", env = "RAFTLINE_PROXY_LISTEN", value_parser = listen_address)]
     listen: String,
-    /// All nodes of the cluster; the default port is 7238, and a path names a Unix socket
+    /// Permissions of that Unix socket, in octal [default: 660]
+    #[arg(long, value_name = "MODE", value_parser = socket_mode)]
+    unix_socket_mode: Option<u32>,
+    /// Group of that Unix socket, by name or number [default: the proxy's]
+    #[arg(long, value_name = "GROUP", value_parser = SocketFile::parse_group)]
+    unix_socket_group: Option<u32>,
+    /// The cluster's nodes, or a load balancer; the default port is 7238, and a path names a Unix socket
     #[arg(
         long,
         env = "RAFTLINE_ADDR",
@@ -88,6 +98,10 @@ fn listen_address(text: &str) -> Result<String, &'static str> {
         .ok_or("expected HOST:PORT, or the path of a Unix socket")
 }
 
+fn socket_mode(text: &str) -> Result<u32, &'static str> {
+    SocketFile::parse_mode(text).ok_or("expected permissions in octal, such as 660")
+}
+
 fn size(text: &str) -> Result<usize, &'static str> {
     parse_size(text)
         .and_then(|bytes| bytes.try_into().ok())
@@ -127,8 +141,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "--listen: {listen} is a node's address in --addr; choose another"
         )));
     }
-    let identity = arguments.cert.as_deref().zip(arguments.key.as_deref());
-    let tls = arguments.ca.as_deref().map(|ca| TlsClient::load(ca, identity));
+    let tls = tls::Files::of(arguments).map(tls::Files::load);
     let log = Log {
         level: arguments.log_level.clone(),
         format: LogFormat::Text,
@@ -148,16 +161,19 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 async fn serve(arguments: &Arguments, proxy: Arc<Proxy>) -> Result<(), Failure> {
-    let (mut signals, stop) = (
-        Signals::listen(&[Signal::TERM, Signal::INT])?,
-        CancellationToken::new(),
-    );
-    let sockets = listen(arguments).await?;
+    let (signals, stop) = (Signals::listen(&[Signal::TERM, Signal::INT])?, Stop::default());
+    let hangups = Signals::listen(&[Signal::HUP])?;
+    tokio::spawn(tls::reload(
+        tls::Files::of(arguments),
+        Arc::clone(&proxy),
+        hangups,
+    ));
+    let sockets = listen::for_clients(arguments).await?;
     if let Some(address) = &arguments.admin {
         tokio::spawn(admin::serve(
-            net::listen(address).await?,
+            listen::tcp(address).await?,
             Arc::clone(&proxy),
-            stop.clone(),
+            stop.soon.clone(),
         ));
     }
     let address = sockets
@@ -166,38 +182,17 @@ async fn serve(arguments: &Arguments, proxy: Arc<Proxy>) -> Result<(), Failure> 
     // The applications may start now. Their requests wait for a leader.
     let systemd = Systemd::from_environment();
     systemd.ready(&format!("listening on {address}"));
-    let stopped = async {
-        signals.next().await;
-        systemd.stopping("finishing the requests in flight");
-        stop.cancel();
-    };
-    tokio::join!(proxy::serve(proxy, sockets, stop.clone()), stopped);
+    tokio::spawn(stop_on(signals, stop.clone(), systemd));
+    proxy::serve(proxy, sockets, stop).await;
     Ok(())
 }
 
-async fn listen(arguments: &Arguments) -> Result<Sockets, Failure> {
-    let address = &arguments.listen;
-    if is_socket_path(address) {
-        let file = SocketFile {
-            path: address.into(),
-            mode: Some(0o660),
-            group: None,
-        };
-        let unix = Some(
-            file.listen()
-                .with_context(|| format!("cannot listen on {address}"))?,
-        );
-        return Ok(Sockets {
-            unix,
-            ..Sockets::default()
-        });
-    }
-    let listener = net::listen(address).await?;
-    if !listener.local_addr()?.ip().to_canonical().is_loopback() && !arguments.allow_remote_clients {
-        return Err(Failure::Usage(anyhow!(
-            "--listen: other hosts could reach the cluster through {address}, without TLS; use 127.0.0.1, or add \
-             --allow-remote-clients"
-        )));
-    }
-    Ok(listener.into())
+async fn stop_on(mut signals: Signals, stop: Stop, systemd: Systemd) {
+    signals.next().await;
+    tracing::info!("stopping once the clients have left, or after {GRACE_MAX:?}; signal again to stop now");
+    systemd.stopping("serving until the clients have left");
+    systemd.delay_stop(GRACE_MAX);
+    stop.soon.cancel();
+    signals.next().await;
+    stop.now.cancel();
 }

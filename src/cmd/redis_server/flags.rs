@@ -2,7 +2,6 @@
 //! The table of CONFIG decides on all others.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -325,13 +324,7 @@ fn group(name: &str) -> Result<Option<u32>> {
     if name.is_empty() {
         return Ok(None);
     }
-    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
-    let id = groups
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.split(':').nth(1));
-    id.unwrap_or(name)
-        .parse()
-        .ok()
+    SocketFile::parse_group(name)
         .map(Some)
-        .context("expected a name in /etc/group, or a number")
+        .map_err(anyhow::Error::msg)
 }

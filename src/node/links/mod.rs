@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::lock;
 use crate::kv::{Code, LinkId, Reply};
-use crate::raft::Raft;
+use crate::raft::{NodeId, Raft};
 use crate::wire::link::{Members, Standing};
 pub(in crate::node) use journal::Recording;
 pub(crate) use journal::{Journal, Recovered};
@@ -50,6 +50,8 @@ struct Table {
     leadership: Leadership,
     members: Members,
     members_version: Option<u64>,
+    leader: Option<NodeId>,
+    leader_address: Option<String>,
     /// By token. Bounded by the connections.
     open: BTreeMap<u128, Row>,
     last_serial: u64,
@@ -89,7 +91,12 @@ impl Links {
         (members.digest != digest).then(|| Box::new(members.clone()))
     }
 
-    /// Completes after the next change of the leadership or the members.
+    /// The client address of the leader that this node knows.
+    pub(crate) fn leader_address(&self) -> Option<String> {
+        lock(&self.0.table).leader_address.clone()
+    }
+
+    /// Completes after the next change of the leadership, the leader or the members.
     pub(crate) fn changed(&self) -> Notified<'_> {
         self.0.changed.notified()
     }
@@ -163,7 +170,10 @@ impl Links {
     #[inline]
     pub(in crate::node) fn follow(&self, leadership: Leadership, raft: &Raft) -> Vec<u64> {
         let mut table = lock(&self.0.table);
-        if table.leadership != leadership || table.members_version != Some(raft.membership_version()) {
+        if table.leadership != leadership
+            || table.members_version != Some(raft.membership_version())
+            || table.leader != raft.leader()
+        {
             table.update(leadership, raft);
             self.0.changed.notify_waiters();
         }
@@ -195,6 +205,9 @@ impl Table {
         let digest = xxh3_64(addresses.join(",").as_bytes());
         self.members = Members { addresses, digest };
         self.members_version = Some(raft.membership_version());
+        self.leader = raft.leader();
+        let leader = self.leader.and_then(|id| raft.membership().addresses.get(&id));
+        self.leader_address = leader.map(|member| member.client.clone());
     }
 }
 

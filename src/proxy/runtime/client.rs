@@ -16,9 +16,11 @@ use tokio::time::{sleep_until, timeout};
 
 use super::memory::Share;
 use super::pacing::Place;
+use super::referral::Referrals;
 use super::shared::Proxy;
 use crate::base::limits::ALLOWANCE_BYTES;
 use crate::net::{SendQueue, SocketOptions, Stream};
+use crate::proxy::choice::ClusterId;
 use crate::proxy::relay::{Close, Relay, Step};
 use crate::wire::link::TOKEN_BYTES;
 
@@ -46,6 +48,9 @@ struct Client<'a> {
     /// From when it should resume until its new link serves it.
     place: Option<Place<'a>>,
     share: Share,
+    /// The cluster of the first leader that the relay has seen.
+    cluster_id: Option<ClusterId>,
+    referrals: Referrals<'a>,
 }
 
 pub(super) async fn serve(proxy: Arc<Proxy>, socket: TcpStream) {
@@ -67,6 +72,8 @@ pub(super) async fn serve(proxy: Arc<Proxy>, socket: TcpStream) {
         upstream: Upstream::None,
         place: None,
         share: proxy.memory.share(),
+        cluster_id: None,
+        referrals: Referrals::default(),
     };
     proxy.on_closed(client.run().await);
     if client.socket.shutdown().await.is_ok() {
@@ -107,6 +114,13 @@ impl Client<'_> {
     /// Works until both sockets make it wait, which Tokio also has them do after a task's share of time.
     fn work(&mut self, cx: &mut Context<'_>, now_ms: u64) -> Option<Close> {
         let view = self.proxy.view();
+        self.cluster_id = self
+            .cluster_id
+            .or(view.leader.ok().map(|leader| leader.cluster_id));
+        if self.cluster_id.is_some() && self.cluster_id != view.cluster_id {
+            self.upstream = Upstream::None;
+            return Some(Close::OtherCluster);
+        }
         if view.is_stopping {
             self.relay.stop();
         }
@@ -128,6 +142,7 @@ impl Client<'_> {
             }
             // The client goes first, so that nothing is sent again for one that has closed.
             if !self.move_client_bytes(cx) && !self.move_frames(cx, now_ms) {
+                self.referrals.poll(self.proxy, &view, &self.relay, cx);
                 return None;
             }
             self.place.take_if(|_| !self.relay.is_opening());

@@ -14,6 +14,7 @@ use super::memory::Memory;
 use super::pacing::Pacing;
 use crate::base::lock;
 use crate::net::{LogLimit, SocketOptions, Stream, TlsClient, unix};
+use crate::proxy::choice::ClusterId;
 use crate::proxy::discovery::{Discovery, Leader, Outage};
 use crate::proxy::relay::{Close, Notice};
 use crate::wire::link::Doubt;
@@ -27,12 +28,13 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// A dead node's connections end after four times this.
 const KEEPALIVE: Duration = Duration::from_secs(4);
 
-const CLOSES: [(Close, &str); 5] = [
+const CLOSES: [(Close, &str); 6] = [
     (Close::ByClient, "client"),
     (Close::ByNode, "node"),
     (Close::CannotResume, "cannot_resume"),
     (Close::NoLeader, "no_leader"),
     (Close::Stalled, "stalled"),
+    (Close::OtherCluster, "other_cluster"),
 ];
 
 const DOUBTS: [(Doubt, &str); 4] = [
@@ -73,6 +75,9 @@ pub(crate) struct Counts {
 #[derive(Clone, Copy)]
 pub(super) struct View {
     pub(super) leader: Result<Leader, Outage>,
+    pub(super) cluster_id: Option<ClusterId>,
+    /// Whether a client's login could get the leader's address from a follower.
+    pub(super) needs_referral: bool,
     pub(super) is_stopping: bool,
 }
 
@@ -83,15 +88,22 @@ pub(crate) struct Proxy {
     pub(super) pacing: Pacing,
     pub(crate) memory: Memory,
     pub(super) log_limit: LogLimit,
-    /// Follows a change of the leader, of the outage or of the members, and the stop.
+    /// Follows a change of the view, apart from the leader's applied index, or of the members.
     pub(super) changed: Notify,
+    pub(super) referral_turn: tokio::sync::Mutex<()>,
+    /// For new connections. It is taken from the options.
+    tls: Mutex<Option<TlsClient>>,
     view: Mutex<View>,
     discovery: Mutex<Discovery<Target>>,
     counts: Mutex<Counts>,
 }
 
 impl Proxy {
-    pub(crate) fn new(options: Options) -> Proxy {
+    pub(crate) fn new(mut options: Options) -> Proxy {
+        // An address has one vote, however often it is given.
+        options.nodes.sort();
+        options.nodes.dedup();
+        let (discovery, tls) = (Discovery::new(options.nodes.len()), options.tls.take());
         let counts = Counts {
             closes: CLOSES.map(|(_, label)| (label, 0)).into(),
             doubts: DOUBTS.map(|(_, label)| (label, 0)).into(),
@@ -105,11 +117,15 @@ impl Proxy {
             dials: Semaphore::new(DIALS_MAX),
             log_limit: LogLimit::default(),
             changed: Notify::new(),
+            referral_turn: tokio::sync::Mutex::default(),
+            tls: Mutex::new(tls),
             view: Mutex::new(View {
-                leader: Err(Outage::Unreachable),
+                leader: Err(Outage::Starting),
+                cluster_id: None,
+                needs_referral: false,
                 is_stopping: false,
             }),
-            discovery: Mutex::default(),
+            discovery: Mutex::new(discovery),
             counts: Mutex::new(counts),
         }
     }
@@ -119,8 +135,12 @@ impl Proxy {
     }
 
     /// Why a new client would have to wait.
-    pub(crate) fn outage(&self) -> Option<Outage> {
+    pub(super) fn outage(&self) -> Option<Outage> {
         self.view().leader.err()
+    }
+
+    pub(crate) fn set_tls(&self, tls: TlsClient) {
+        *lock(&self.tls) = Some(tls);
     }
 
     pub(super) fn view(&self) -> View {
@@ -138,18 +158,31 @@ impl Proxy {
 
     /// The addresses that were given, and those that were learned.
     pub(super) fn names(&self) -> Vec<String> {
-        [&self.options.nodes, lock(&self.discovery).members()].concat()
+        [self.options.nodes.clone(), lock(&self.discovery).members()].concat()
     }
 
     /// Changes what is known about the nodes, and wakes the tasks that this concerns.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Discovery<Target>) -> T) -> T {
         let mut discovery = lock(&self.discovery);
-        let (members, result) = (discovery.members().to_vec(), change(&mut discovery));
+        let (members, result) = (discovery.members(), change(&mut discovery));
         let (leader, term) = (discovery.leader(), |leader: Leader| leader.term);
-        let has_changed =
-            std::mem::replace(&mut lock(&self.view).leader, leader).map(term) != leader.map(term);
+        let before = self.view();
+        let view = View {
+            leader,
+            cluster_id: discovery.cluster_id(),
+            needs_referral: discovery.referrer().is_some(),
+            ..before
+        };
+        *lock(&self.view) = view;
+        let has_left = before.cluster_id.is_some() && before.cluster_id != view.cluster_id;
+        if has_left {
+            tracing::warn!(
+                "most addresses now belong to another cluster; following it, and closing the old clients"
+            );
+        }
+        let has_changed = has_left || before.leader.map(term) != leader.map(term);
         match leader {
-            _ if !has_changed || self.view().is_stopping => {}
+            _ if !has_changed || view.is_stopping => {}
             Ok(leader) => {
                 let (node, mut counts) = (
                     discovery.target(0).map(|target| target.name.as_str()),
@@ -165,7 +198,7 @@ impl Proxy {
             }
             Err(outage) => tracing::warn!("{outage}"),
         }
-        if has_changed || members != discovery.members() {
+        if has_changed || before.needs_referral != view.needs_referral || members != discovery.members() {
             self.changed.notify_waiters();
         }
         result
@@ -205,7 +238,8 @@ impl Proxy {
             unsent_max_bytes: None,
         };
         options.apply(&stream)?;
-        match &self.options.tls {
+        let tls = lock(&self.tls).clone();
+        match tls {
             Some(tls) => timeout(CONNECT_MAX, tls.connect(stream, &target.name)).await?,
             None => Ok(Stream::Plain(stream)),
         }

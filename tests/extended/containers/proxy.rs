@@ -29,6 +29,7 @@ fn a_connection_to_the_compose_proxy_outlives_each_node() {
             assert_eq!(client.call("INCR n").unwrap(), Reply::Integer(count));
             nodes.extend(up(engine, vec![spec]));
         }
+        drop(client);
         proxy.stop();
     });
 }

@@ -218,8 +218,11 @@ impl Proxy {
                 self.discovery.on_lost(&node.id);
             }
             None => {
-                let watch = Upstream::dial(node, Discovery::<u64>::request());
-                self.watches.extend(watch.map(|watch| (node.id, watch)));
+                self.discovery.on_resolved(node.id as usize, vec![vec![node.id]]);
+                match Upstream::dial(node, Discovery::<u64>::request()) {
+                    Some(watch) => _ = self.watches.insert(node.id, watch),
+                    None => self.discovery.on_lost(&node.id),
+                }
             }
         }
     }

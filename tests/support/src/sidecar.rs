@@ -3,8 +3,9 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::NamedTempFile;
 
 use crate::client::{Client, http_get};
@@ -12,7 +13,7 @@ use crate::cluster::Host;
 use crate::environment::product_variables;
 use crate::process::KillOnDrop;
 use crate::tools::raftline;
-use crate::wait::{SOON, wait_until};
+use crate::wait::{SOON, wait_for, wait_until};
 
 /// A proxy's process, which is killed on drop.
 pub struct Sidecar {
@@ -65,7 +66,7 @@ impl Sidecar {
         sidecar
     }
 
-    /// Waits until it knows a leader.
+    /// Waits until a leader accepts its links.
     pub fn ready(self) -> Sidecar {
         self.await_page("/readyz", "200 OK");
         self
@@ -82,6 +83,27 @@ impl Sidecar {
             Ok(page) if page.contains(text) => Ok(()),
             other => Err(other),
         });
+    }
+
+    /// Sends it a signal.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process.0), signal).unwrap();
+    }
+
+    /// Makes it stop without waiting for its clients to leave. Two equal signals could arrive as one.
+    pub fn stop_now(&self) {
+        self.signal(Signal::TERM);
+        self.signal(Signal::INT);
+    }
+
+    /// Waits for its exit.
+    pub fn ended(&mut self) -> ExitStatus {
+        wait_for("the proxy's exit", SOON, || self.process.0.try_wait().unwrap())
+    }
+
+    /// Waits until its log contains the text.
+    pub fn await_log(&self, text: &str) {
+        wait_for(text, SOON, || self.log().contains(text).then_some(()));
     }
 
     /// What it has logged so far.

@@ -1,6 +1,7 @@
-//! Serves a connection from a proxy: a link for one client, or a watch of this node's leadership.
+//! Serves a connection from a proxy: a link for one client, a watch of this node's leadership, or a referral.
 
 mod pump;
+mod referral;
 mod watch;
 
 use std::io;
@@ -44,17 +45,17 @@ pub(super) async fn serve_proxy<S: AsyncRead + AsyncWrite + Unpin>(
     let (pipe, opened_at) = (Pipe::default(), Instant::now());
     let mut pump = Pump::new(stream, input, pipe.clone(), service.node.ledger());
     let first = promptly(service, shutdown, pump.next_frame()).await?;
+    if let Some(first) = &first.referral {
+        drop(pump);
+        return promptly(service, shutdown, referral::refer(service, stream, proxy, first)).await;
+    }
     let opening = match first.opening {
         Some(opening) if opening.token.len() == TOKEN_BYTES => *opening,
         None if first.watches => {
             drop((pump, connected));
             return watch::announce(service, stream, shutdown).await;
         }
-        _ => {
-            return Err(io::Error::other(
-                "the first frame opens neither a link nor a watch",
-            ));
-        }
+        _ => return Err(io::Error::other("the first frame opens no link or watch")),
     };
     let link = promptly(service, shutdown, open(&service.node, &opening)).await?;
     let (killer, killable) = AbortHandle::new_pair();

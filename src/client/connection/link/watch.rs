@@ -41,6 +41,7 @@ pub(super) async fn announce<S: AsyncRead + AsyncWrite + Unpin>(
             term: leadership.term,
             standing: leadership.standing.into(),
             applied: links.journal().applied(),
+            has_leader: links.leader_address().is_some(),
         };
         let (frame, mut bytes) = (
             ToProxy {
