@@ -1,6 +1,7 @@
 //! Clusters that are set up with `raftline init` and `raftline serve --data-dir`.
 
 mod manual;
+mod proxied;
 mod recipes;
 mod replacing;
 mod wiped;

@@ -65,7 +65,7 @@ impl Deployment {
         self.wait_for(&format!("{CLI} STATUS"), &level);
     }
 
-    fn save(&self, name: &str, text: &str) {
+    pub(super) fn save(&self, name: &str, text: &str) {
         fs::write(self.directory.path().join(name), text).unwrap();
     }
 

@@ -18,7 +18,7 @@ impl Deployment {
 
     /// Runs the two commands for this machine. The leader rejects a change while a member that it needs is slow
     /// or behind, or another change is in progress. An election loses the reply to an addition, which can be repeated.
-    fn follow(&self, instructions: &str) {
+    pub(super) fn follow(&self, instructions: &str) {
         let (_, steps) = instructions.split_once("on this machine:\n").unwrap();
         let steps = Vec::from_iter(steps.lines().take_while(|line| !line.is_empty()));
         assert_eq!(steps.len(), 3, "{instructions}");
