@@ -7,12 +7,13 @@ use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::header::ACCEPT;
 use hyper::{Method, Request, StatusCode};
+use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::kv::Reply as KvReply;
-use crate::node::{ClusterView, Cursors, Inspection, Node, Outcome, Status, Task};
+use crate::node::{ClusterView, Cursor, Cursors, Inspection, MemberView, Node, Outcome, Status, Task};
 
 use super::Metrics;
 use super::console::{Hosts, Source, Viewers, asset, check_origin, last_event_id, read_json};
@@ -72,8 +73,12 @@ impl Routes for Admin {
             "/readyz" => self.readyz().await,
             "/status" => self.status_json().await,
             "/metrics" => self.metrics(&request).await,
-            "/cluster" => json(self.inspect(Inspection::Cluster(None)).await),
-            "/member" => json(self.inspect(Inspection::Member(last_event_id(headers))).await),
+            "/cluster" => json(self.cluster(None).await.and_then(|view| encode(&view))),
+            "/member" => json(
+                self.member(last_event_id(headers))
+                    .await
+                    .and_then(|view| encode(&view)),
+            ),
             "/events" => self.viewers.stream(Arc::clone(&self), headers, closing),
             _ => asset(path).unwrap_or_else(not_found),
         }
@@ -82,14 +87,29 @@ impl Routes for Admin {
 
 impl Source for Admin {
     async fn next_view(&self, cursors: &mut Cursors) -> Result<Bytes, String> {
-        let json = self.inspect(Inspection::Cluster(Some(cursors.clone()))).await?;
-        let view: ClusterView = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
+        let view = self.cluster(Some(cursors.clone())).await?;
         view.advance(cursors);
-        Ok(json)
+        encode(&view)
     }
 }
 
 impl Admin {
+    /// This port has no login, so the view names no proxy's host.
+    async fn cluster(&self, cursors: Option<Cursors>) -> Result<ClusterView, String> {
+        let json = self.inspect(Inspection::Cluster(cursors)).await?;
+        let mut view: ClusterView = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
+        view.proxies.remove_details();
+        Ok(view)
+    }
+
+    /// Like [`Admin::cluster`], for this node.
+    async fn member(&self, cursor: Option<Cursor>) -> Result<MemberView, String> {
+        let json = self.inspect(Inspection::Member(cursor)).await?;
+        let mut view: MemberView = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
+        view.resources.proxies.remove_details();
+        Ok(view)
+    }
+
     async fn inspect(&self, inspection: Inspection) -> Result<Bytes, String> {
         let patience = self
             .patience
@@ -180,6 +200,12 @@ impl Admin {
             _ => Err(format!("{NOT_RESPONDING}\n")),
         }
     }
+}
+
+fn encode(view: &impl Serialize) -> Result<Bytes, String> {
+    serde_json::to_vec(view)
+        .map(Bytes::from)
+        .map_err(|error| error.to_string())
 }
 
 fn not_found() -> Reply {

@@ -88,6 +88,10 @@ pub(crate) const PROXY_PATIENCE_MS: u64 = 15_000;
 /// an outage that the proxy has waited out.
 pub(crate) const LINKED_POP_MS: u64 = 2 * PROXY_PATIENCE_MS;
 
+/// The proxies that a node lists, and the length of each text that one claims.
+pub(crate) const LISTED_PROXIES_MAX: usize = 256;
+pub(crate) const PROXY_CLAIM_MAX_BYTES: usize = 64;
+
 /// The maximum size of the writes that wait to reach the leader.
 pub(crate) const PARKED_MAX_BYTES: usize = 2 * VALUE_MAX_BYTES;
 

@@ -48,6 +48,7 @@ pub(crate) use api::{
 };
 pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, scan_cursor};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
+pub(crate) use api::{Proxies, ProxyDetails, ProxyView};
 pub(crate) use cluster::{Replication, ShardMap, is_announcement, uncovered};
 pub use context::{APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, SnapshotEvent};
 pub(crate) use diagnostics::{

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use super::choice::{ClusterId, Rule, Vote};
 use super::link::{LinkError, take_frame};
-use crate::wire::link::{Announcement, Frame, GREETING, Members, Standing, ToNode};
+use crate::wire::link::{Announcement, Frame, GREETING, Identity, Members, Standing, ToNode};
 
 /// The most addresses in a list of members, and in all lists together.
 const MEMBERS_MAX: usize = 64;
@@ -124,9 +124,14 @@ impl<K> Discovery<K> {
 impl<K: Ord + Clone> Discovery<K> {
     /// What starts a watch on a new connection.
     pub fn request() -> BytesMut {
+        Self::request_as(None)
+    }
+
+    pub(super) fn request_as(identity: Option<Identity>) -> BytesMut {
         let mut bytes = BytesMut::from(GREETING);
         ToNode {
             watches: true,
+            identity: identity.map(Box::new),
             ..ToNode::default()
         }
         .put(&mut bytes);

@@ -7,8 +7,9 @@
 //! | `relay` | One client: its buffers, and when it gets a link or is closed |
 //! | `link`, `saved` | The frames of one link, and what the next would resume from |
 //! | `runtime` | Sockets, timers and counters; the clients' turns for memory and for resuming |
+//! | `identity` | What the nodes display about this proxy |
 //!
-//! All but `runtime` take bytes and the time, and return actions, so the simulator runs them unchanged.
+//! All but the last two take bytes and the time, and return actions, so the simulator runs them unchanged.
 //!
 //! # Rules
 //!
@@ -79,6 +80,7 @@
 mod buffer;
 mod choice;
 mod discovery;
+mod identity;
 mod link;
 mod relay;
 mod runtime;

@@ -11,7 +11,9 @@ use super::link::{Link, LinkError, take_frame};
 use super::saved::Saved;
 use crate::base::limits::{ALLOWANCE_BYTES, PROXY_HELD_MAX_BYTES, PROXY_PATIENCE_MS, PROXY_STATE_MAX_BYTES};
 use crate::net::SendQueue;
-use crate::wire::link::{Doubt, Members, Opening, Referral, Report, TOKEN_BYTES, ToProxy, WINDOW_BYTES};
+use crate::wire::link::{
+    Doubt, Members, Opening, Origin, Referral, Report, TOKEN_BYTES, ToProxy, WINDOW_BYTES,
+};
 
 /// How long a link may take until its first checkpoint, and from its last frame until the node closes it.
 const OPENING_MAX_MS: u64 = 10_000;
@@ -96,6 +98,7 @@ impl Patience {
 #[derive(Default)]
 pub struct Relay {
     token: [u8; TOKEN_BYTES],
+    pub(super) origin: Option<Origin>,
     saved: Saved,
     link: Option<Box<Link>>,
     /// What the client may have, after the `written_bytes` that it has.
@@ -502,6 +505,7 @@ impl Relay {
             cluster_id: Bytes::copy_from_slice(&leader.cluster_id),
             term: leader.term,
             members: leader.members,
+            origin: self.origin.clone(),
             ..opening
         };
         let link = self.link.insert(Box::new(Link::open(opening, state)));

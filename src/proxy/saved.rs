@@ -127,7 +127,7 @@ impl Saved {
 
     /// The parts in which a node would find the client's login.
     pub(super) fn login(&self) -> Referral {
-        let first = self.state.first_key_value();
+        let (first, input) = (self.state.first_key_value(), self.input.chunk_at(0));
         Referral {
             entry: first
                 .filter(|(_, value)| value.len() <= LOGIN_MAX_BYTES)
@@ -136,7 +136,7 @@ impl Saved {
                     value: Some(value.clone().into()),
                     is_prefix: false,
                 }),
-            input: Bytes::copy_from_slice(self.input.get(..LOGIN_INPUT_BYTES).unwrap_or(&self.input)),
+            input: Bytes::copy_from_slice(input.get(..LOGIN_INPUT_BYTES).unwrap_or(input)),
             ..Referral::default()
         }
     }

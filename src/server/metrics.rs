@@ -214,6 +214,8 @@ fn client_metrics(service: &Arc<Service>) -> Metrics {
         counter client_login_timeouts = service.failed_logins().timed_out();
         /// Open client connections
         gauge client_connections = service.counters().connections();
+        /// Proxies that watch this node
+        gauge proxies = service.proxies.list().count();
         /// Bytes of requests and replies buffered by all connections, beyond a small allowance for each
         gauge client_buffered_bytes = service.buffered_bytes();
         /// Old views and shared values that unread replies keep alive; part of client_buffered_bytes

@@ -1,4 +1,4 @@
-//! The resources that the replica cannot see: clients, files, CPU time, certificates and recent traffic.
+//! The resources that the replica cannot see: clients, proxies, files, CPU time, certificates and recent traffic.
 //!
 //! They are measured on the event loop, and only when a caller asks for the node's view.
 
@@ -93,6 +93,7 @@ impl Meter {
         let clients = service.counters().connections();
         resources.clients = Some(clients);
         resources.clients_limit = Some(service.max_connections() as u64);
+        resources.proxies = service.proxies.list();
         if self.sampled_at.is_none_or(|at| at.elapsed() >= SAMPLE_LIFE) {
             self.sample(clients);
         }

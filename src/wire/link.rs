@@ -41,6 +41,9 @@ pub(crate) struct ToNode {
     pub(crate) report: Option<Report>,
     #[prost(message, optional, boxed, tag = "15")]
     pub(crate) referral: Option<Box<Referral>>,
+    /// Comes with `watches`.
+    #[prost(message, optional, boxed, tag = "20")]
+    pub(crate) identity: Option<Box<Identity>>,
 }
 
 /// Asks for [`ToProxy::leader`], on a connection of its own. The first frame has only the cluster's ID. A node of that
@@ -63,6 +66,29 @@ impl std::fmt::Debug for Referral {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Referral").finish_non_exhaustive()
     }
+}
+
+/// What a proxy says about itself. Anyone can send it, so it is only displayed.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Identity {
+    /// Random for each process; 0 for none.
+    #[prost(fixed32, tag = "1")]
+    pub(crate) id: u32,
+    #[prost(string, tag = "2")]
+    pub(crate) host: String,
+    #[prost(string, tag = "3")]
+    pub(crate) version: String,
+}
+
+/// Where a proxy says that a link comes from. It too is only displayed.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Origin {
+    /// [`Identity::id`].
+    #[prost(fixed32, tag = "1")]
+    pub(crate) proxy: u32,
+    /// The client's IP address and port; empty on a Unix socket.
+    #[prost(string, tag = "2")]
+    pub(crate) client: String,
 }
 
 /// Starts a link. No input may precede the node's first [`ToProxy::window`].
@@ -89,6 +115,8 @@ pub(crate) struct Opening {
     /// [`Members::digest`] of the addresses that the proxy knows.
     #[prost(fixed64, tag = "8")]
     pub(crate) members: u64,
+    #[prost(message, optional, tag = "20")]
+    pub(crate) origin: Option<Origin>,
 }
 
 /// The send queue of the proxy's connection to the client.

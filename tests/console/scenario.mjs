@@ -254,6 +254,19 @@ async function shardsComeFirstAndAreLinked() {
   }
 }
 
+async function proxiesAreListed() {
+  const proxied = await startDev(binary, "--base-port", port, "--proxy", "0");
+  try {
+    for (const url of [proxied.url, proxied.urlOf(2)]) {
+      await page.goto(url);
+      await see("#proxying:not([hidden]) td", "nodes 1, 2 and 3");
+      assert.match(await page.locator("#proxies td").first().innerText(), /^[0-9a-f]{8}$/);
+    }
+  } finally {
+    await proxied.stop();
+  }
+}
+
 try {
   for (const step of [
     commandsAndRepliesStayText,
@@ -270,6 +283,7 @@ try {
     lostUpdatesAreMarkedStale,
     leaseReadsShowTheirOutcomes,
     shardsComeFirstAndAreLinked,
+    proxiesAreListed,
   ]) {
     console.log(step.name);
     await step();

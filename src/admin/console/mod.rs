@@ -31,6 +31,7 @@ const ASSETS: &[(&str, &str)] = embed![
     "model.js",
     "packets.js",
     "panels.css",
+    "proxies.js",
     "recording.js",
     "requests.js",
     "resources.js",

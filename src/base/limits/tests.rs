@@ -23,6 +23,7 @@ const PHRASES: &[(&str, &[u64])] = &phrases! {
     ("token | 1 to # bytes", TOKEN_MAX_BYTES),
     ("`SEQ` reply | $", REMEMBERED_MAX_BYTES),
     ("Cached replies | $", ANSWERS_MAX_BYTES),
+    ("console list | #, with # bytes", LISTED_PROXIES_MAX, PROXY_CLAIM_MAX_BYTES),
     ("Shards that a node knows | # |", SHARDS_MAX),
     ("remembers as Cluster clients | # |", CLUSTER_CLIENTS_MAX),
     ("relayed to other shards | $", RELAY_MAX_BYTES),

@@ -13,6 +13,7 @@ mod monitors;
 pub(super) mod options;
 pub(super) mod pauses;
 pub(super) mod pins;
+mod proxies;
 pub(super) mod quantum;
 pub(super) mod receipts;
 pub(super) mod registry;
@@ -64,6 +65,7 @@ pub struct Service {
     slowlog: Mutex<slowlog::Slowlog>,
     pub(crate) saves: saves::Saves,
     pub(crate) replicas: replicas::Replicas,
+    pub(crate) proxies: proxies::ConnectedProxies,
     pub(super) history: history::HistoryServer,
     pub(super) budget: budget::Budget,
     /// What connections hold beyond [`LARGE_BYTES`](crate::base::limits::LARGE_BYTES).
@@ -143,6 +145,7 @@ impl Service {
             slowlog: Mutex::new(slowlog::Slowlog::new()),
             saves: saves::Saves::default(),
             replicas: replicas::Replicas::default(),
+            proxies: proxies::ConnectedProxies::default(),
             history: history::HistoryServer::new(),
             cursors: Mutex::default(),
             slot_counts: scan::slots::SlotCounts::default(),

@@ -1,6 +1,7 @@
 //! `raftline status`: the health of a cluster and all its members, from `RAFT CLUSTER`.
 
 mod addresses;
+mod proxies;
 mod resources;
 mod shards;
 pub(super) mod table;
@@ -23,7 +24,7 @@ use crate::base::address::is_socket_path;
 use crate::base::words::printable;
 use crate::kv::Split;
 use crate::net::{Resolver, TlsClient};
-use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Protection, Resources};
+use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Protection, Proxies, Resources};
 
 const COLUMNS: [&str; 9] = [
     "ID", "ADDRESS", "ROLE", "VERSION", "TERM", "COMMIT", "APPLIED", "KEYS", "DATA",
@@ -137,6 +138,7 @@ struct Report {
     leader: Option<u64>,
     term: u64,
     members: Vec<Row>,
+    proxies: Proxies,
     problems: Vec<String>,
     /// They do not affect the exit code.
     warnings: Vec<String>,
@@ -185,6 +187,7 @@ impl Report {
             leader: view.leader,
             term: view.term,
             members: view.members.iter().map(Row::new).collect(),
+            proxies: view.proxies.clone(),
             problems: if is_split { Vec::new() } else { problems(view) },
             warnings,
             protection,
@@ -206,6 +209,7 @@ impl Report {
         let members = self.members.iter();
         let resources = members.filter_map(|row| Some((row.id, row.resources.as_ref()?)));
         resources::write_tables(out, &resources.collect::<Vec<_>>())?;
+        proxies::write(out, &self.proxies)?;
         let line = |protection: &Protection| printable(&protection.to_string());
         (self.protection.iter())
             .try_for_each(|protection| writeln!(out, "protection: {}\n", line(protection)))

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{Nodes, Report};
 use crate::base::slot::SlotRange;
 use crate::cmd::remote::{Affinity, Shard, request};
-use crate::node::ClusterHealth;
+use crate::node::{ClusterHealth, Proxies};
 
 #[derive(Clone, Serialize)]
 pub(super) struct ShardReport {
@@ -114,6 +114,7 @@ fn unreachable(cluster: &str, error: &anyhow::Error) -> Report {
         leader: None,
         term: 0,
         members: Vec::new(),
+        proxies: Proxies::default(),
         problems: vec![error.to_string().replace("\n ", ";")],
         warnings: Vec::new(),
         protection: None,

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::proxies::Proxies;
+
 /// `None` stands for no limit, or for a value that is not known. Other releases may send fewer fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,6 +36,9 @@ pub(crate) struct Resources {
     // The replica knows the fields above. The process that runs it adds the rest.
     pub clients: Option<u64>,
     pub clients_limit: Option<u64>,
+    /// A view of the cluster moves them to its own list.
+    #[serde(skip_serializing_if = "Proxies::is_empty")]
+    pub proxies: Proxies,
     pub open_files: Option<u64>,
     pub open_files_limit: Option<u64>,
     /// Since the process started.

@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::mem::take;
 
 use serde::{Deserialize, Serialize};
 
 use super::links::LinkState;
 use super::member::{MemberView, PeerView};
-use crate::node::api::Cursors;
+use crate::node::api::{Cursors, Proxies};
 
 /// The JSON of `RAFT CLUSTER` and `/cluster`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -21,6 +22,8 @@ pub(crate) struct ClusterView {
     /// The leader of that term.
     pub leader: Option<u64>,
     pub members: Vec<ClusterMember>,
+    #[serde(default)]
+    pub proxies: Proxies,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +100,11 @@ impl ClusterView {
                 member.reachable |= peer.link.is_some_and(|link| link.state == LinkState::Up);
             }
         }
+        let proxies = Proxies::merge(
+            views
+                .iter_mut()
+                .map(|view| (view.id, take(&mut view.resources.proxies))),
+        );
         for view in views {
             let member = members.entry(view.id).or_default();
             (member.id, member.reachable) = (view.id, true);
@@ -112,6 +120,7 @@ impl ClusterView {
             term,
             leader,
             members: members.into_values().collect(),
+            proxies,
         }
     }
 

@@ -21,6 +21,7 @@ use super::shared::Proxy;
 use crate::base::limits::ALLOWANCE_BYTES;
 use crate::net::{SendQueue, SocketOptions, Stream};
 use crate::proxy::choice::ClusterId;
+use crate::proxy::identity;
 use crate::proxy::relay::{Close, Relay, Step};
 use crate::wire::link::TOKEN_BYTES;
 
@@ -75,6 +76,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, socket: TcpStream) {
         cluster_id: None,
         referrals: Referrals::default(),
     };
+    client.relay.origin = Some(identity::origin_of(&client.socket));
     proxy.on_closed(client.run().await);
     if client.socket.shutdown().await.is_ok() {
         let _ = timeout(

@@ -14,6 +14,7 @@ use super::shared::{Proxy, Target};
 use crate::base::address::{is_address, is_socket_path};
 use crate::net::{Resolver, Stream};
 use crate::proxy::discovery::Discovery;
+use crate::proxy::identity;
 
 /// How often a name is resolved again, and the most addresses of one name that are watched.
 const RESOLVE_EVERY: Duration = Duration::from_secs(2);
@@ -174,7 +175,9 @@ async fn watch(watching: Watching<'_>, logged: &mut Option<io::ErrorKind>) -> io
 
 async fn open(proxy: &Proxy, target: &Target) -> io::Result<Stream> {
     let mut stream = proxy.connect(target).await?;
-    stream.write_all(&Discovery::<Target>::request()).await?;
+    stream
+        .write_all(&Discovery::<Target>::request_as(Some(identity::own())))
+        .await?;
     stream.flush().await?;
     Ok(stream)
 }

@@ -10,6 +10,7 @@ mod lock;
 mod monitoring;
 mod moving;
 mod protection;
+mod proxies;
 mod sharding;
 mod sizing;
 mod slots;

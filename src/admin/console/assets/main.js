@@ -12,6 +12,7 @@ import { renderLogs } from "./logs.js";
 import { renderMembers } from "./members.js";
 import { ownShardOf } from "./model.js";
 import { freezePackets, launchPackets } from "./packets.js";
+import { renderProxies } from "./proxies.js";
 import { Recording } from "./recording.js";
 import { renderResources } from "./resources.js";
 import { renderShards } from "./shards.js";
@@ -61,6 +62,7 @@ function render() {
   renderTopology(frame, controls.selected);
   renderCharts(frame, recording.samples, recording.events);
   renderMembers(frame);
+  renderProxies(frame);
   renderShards(frame);
   renderResources(frame, recording.frames);
   keys.render(latest, controls.selected);

@@ -7,7 +7,15 @@ interface ClusterView {
   term: number;
   leader: number | null;
   members: ClusterMember[];
+  proxies: { listed: ProxyView[]; unlisted: number };
   dev?: Condition[];
+}
+
+interface ProxyView {
+  id: string | null;
+  clients: number;
+  connected_ms: number;
+  nodes: number[];
 }
 
 interface ClusterMember {

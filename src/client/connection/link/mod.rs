@@ -53,11 +53,16 @@ pub(super) async fn serve_proxy<S: AsyncRead + AsyncWrite + Unpin>(
         Some(opening) if opening.token.len() == TOKEN_BYTES => *opening,
         None if first.watches => {
             drop((pump, connected));
+            let _listed = service.proxies.on_watch(proxy, first.identity);
             return watch::announce(service, stream, shutdown).await;
         }
         _ => return Err(io::Error::other("the first frame opens no link or watch")),
     };
     let link = promptly(service, shutdown, open(&service.node, &opening)).await?;
+    let origin = opening.origin.as_ref();
+    let _counted = service
+        .proxies
+        .on_link(proxy, origin.map_or(0, |origin| origin.proxy));
     let (killer, killable) = AbortHandle::new_pair();
     let registered = service
         .clients
