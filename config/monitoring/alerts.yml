@@ -1,4 +1,5 @@
 # Prometheus alert rules. Scrape each cluster in its own job, with a name that starts with "raftline".
+# Scrape its proxies in a job with "proxies-" before that name.
 groups:
   - name: raftline
     rules:
@@ -26,6 +27,25 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} reports a problem. Run raftline status, and see docs/reference/problems.md."
+      - alert: RaftlineProxyDown
+        expr: up{job=~"proxies-raftline.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The proxy {{ $labels.instance }} does not respond. Check the process and its log."
+      - alert: RaftlineProxyNotReady
+        expr: raftline_proxy_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The proxy {{ $labels.instance }} cannot serve. Its /readyz and its log give the reason."
+      # Needs no job for the proxies.
+      - alert: RaftlineProxiesGone
+        expr: max by (job) (raftline_proxies) == 0 and max by (job) (max_over_time(raftline_proxies[6h])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "No proxy reaches {{ $labels.job }} any more. Check the proxies and their logs."
       - alert: RaftlineSettingsDiffer
         expr: max by (job) (raftline_differing_settings) > 0
         for: 1h

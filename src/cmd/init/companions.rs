@@ -1,9 +1,9 @@
 //! The files of a new cluster for the programs beside its nodes: the proxy and Prometheus.
 
 use super::authority::Authority;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Node};
 use super::files::Files;
-use super::host::Host;
+use super::host::{Host, LOOPBACK};
 
 pub(super) const PROXY_DIRECTORY: &str = "proxy";
 pub(super) const PROXY_FILE: &str = "proxy/proxy.env";
@@ -12,18 +12,45 @@ pub(super) const PROMETHEUS_FILE: &str = "prometheus.yml";
 /// The proxy's user must read it, so it does not share the name of a node's private copy.
 const PROXY_CA: &str = "proxy-ca.pem";
 
+pub(super) const PROXY_ADMIN_PORT: u16 = 7250;
+
 pub(super) fn add(files: &mut Files, cluster: &Cluster, authority: &Authority) {
     if has_proxy(cluster) {
-        let addresses = Vec::from_iter(cluster.nodes().iter().map(|node| node.host.client())).join(",");
-        let text = format!(
-            "# For raftline-proxy.service.\nRAFTLINE_ADDR={addresses}\nRAFTLINE_CA=/etc/raftline/{PROXY_CA}\n"
-        );
-        files.add(PROXY_FILE, text);
+        files.add(PROXY_FILE, proxy_environment(cluster, cluster.nodes()));
         files.add(&format!("{PROXY_DIRECTORY}/{PROXY_CA}"), authority.pem().into());
     }
     if cluster.choices.open_admin_port {
         files.add(PROMETHEUS_FILE, prometheus(cluster));
     }
+}
+
+/// Writes the proxy's files that an earlier run has left out, and keeps its copy of the CA current. `added` are the
+/// nodes of this run.
+pub(super) fn update_proxy(files: &mut Files, cluster: &Cluster, authority: &Authority, added: &[Node]) {
+    let is_earlier = |node: &&Node| added.iter().all(|new| new.id != node.id);
+    let nodes = Vec::from_iter(cluster.nodes().iter().filter(is_earlier).chain(added).cloned());
+    if nodes.iter().any(|node| node.slots.is_some()) {
+        return;
+    }
+    if !files.path(PROXY_FILE).exists() {
+        files.add(PROXY_FILE, proxy_environment(cluster, &nodes));
+    }
+    let name = format!("{PROXY_DIRECTORY}/{PROXY_CA}");
+    if !files.read(&name).is_ok_and(|pem| pem == authority.pem()) {
+        files.rewrite(&name, authority.pem().into());
+    }
+}
+
+fn proxy_environment(cluster: &Cluster, nodes: &[Node]) -> String {
+    let addresses = Vec::from_iter(nodes.iter().map(|node| node.host.client())).join(",");
+    let is_open = cluster.choices.open_admin_port;
+    let interface = nodes
+        .first()
+        .map_or(LOOPBACK, |node| node.host.interface(is_open));
+    format!(
+        "# For raftline-proxy.service.\nRAFTLINE_ADDR={addresses}\nRAFTLINE_CA=/etc/raftline/{PROXY_CA}\n\
+         RAFTLINE_PROXY_ADMIN={interface}:{PROXY_ADMIN_PORT}\n"
+    )
 }
 
 /// The proxy serves no shards.
@@ -41,6 +68,14 @@ fn prometheus(cluster: &Cluster) -> String {
         text += &format!(
             "  - job_name: raftline-{job}\n    scrape_interval: 15s\n    static_configs:\n      \
              - targets: {targets:?}\n"
+        );
+    }
+    if has_proxy(cluster) {
+        // The alerts take each job whose name starts with `raftline` for nodes.
+        text += &format!(
+            "  - job_name: proxies-raftline-{}\n    scrape_interval: 15s\n    static_configs:\n      \
+             # Add each host that runs a proxy, as \"HOST:{PROXY_ADMIN_PORT}\".\n      - targets: []\n",
+            cluster.name
         );
     }
     text

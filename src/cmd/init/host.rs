@@ -9,6 +9,8 @@ use tokio_rustls::rustls::pki_types::{DnsName, ServerName};
 use crate::base::address::is_unspecified;
 use crate::cmd::address;
 
+pub(super) const LOOPBACK: &str = "127.0.0.1";
+
 /// A host and its client port. The peer port and the admin port are the next two.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "String")]
@@ -36,20 +38,20 @@ impl Host {
         format!("{}:{}", self.host, self.port + 2)
     }
 
-    /// The addresses of the client, peer and admin listeners. The host may be behind NAT, so those that other machines
-    /// reach use all interfaces.
+    /// The addresses of the client, peer and admin listeners.
     pub(super) fn listeners(&self, opens_admin_port: bool) -> [String; 3] {
-        let (public, private) = match self.host.as_str() {
-            host if self.is_loopback() => (host, host),
-            host if host.starts_with('[') => ("[::]", "127.0.0.1"),
-            _ => ("0.0.0.0", "127.0.0.1"),
-        };
-        [
-            (public, 0),
-            (public, 1),
-            (if opens_admin_port { public } else { private }, 2),
-        ]
-        .map(|(host, offset)| format!("{host}:{}", self.port + offset))
+        [(true, 0), (true, 1), (opens_admin_port, 2)]
+            .map(|(is_public, offset)| format!("{}:{}", self.interface(is_public), self.port + offset))
+    }
+
+    /// Where a port listens. The host may be behind NAT, so one that other machines reach uses all interfaces.
+    pub(super) fn interface(&self, is_public: bool) -> &str {
+        match self.host.as_str() {
+            host if self.is_loopback() => host,
+            _ if !is_public => LOOPBACK,
+            host if host.starts_with('[') => "[::]",
+            _ => "0.0.0.0",
+        }
     }
 
     pub(super) fn is_loopback(&self) -> bool {

@@ -4,10 +4,11 @@ use std::slice;
 
 use super::authority::CERTIFICATE_FILE;
 use super::cluster::{ADMIN_FILE, Cluster, Node, member_list};
-use super::companions::{PROMETHEUS_FILE, PROXY_DIRECTORY, PROXY_FILE, has_proxy};
+use super::companions::{PROMETHEUS_FILE, PROXY_ADMIN_PORT, PROXY_DIRECTORY, PROXY_FILE, has_proxy};
 use super::files::Files;
 use crate::base::slot::SlotRange;
 
+const ENABLE_BACKUPS: &str = "systemctl enable --now raftline-backup.timer";
 const NEW_NAMES: &str = "\nwarning: the existing nodes get the new extra names only with --renew.";
 
 pub(super) fn created(files: &Files, cluster: &Cluster) -> String {
@@ -51,13 +52,14 @@ fn further_steps(files: &Files, cluster: &Cluster) -> String {
             cache.map_or(String::new(), |_| format!(", and its cache's is {}", url(cache)))
         );
     }
-    text +=
-        "For daily backups, run on each node as root:\n  systemctl enable --now raftline-backup.timer\n\n";
+    text += &format!("For daily backups, run on each node as root:\n  {ENABLE_BACKUPS}\n\n");
     if cluster.choices.open_admin_port {
-        text += &format!(
-            "For alerts, give Prometheus {}.\n\n",
-            files.quoted(PROMETHEUS_FILE)
-        );
+        text += &format!("For alerts, give Prometheus {}.\n", files.quoted(PROMETHEUS_FILE));
+        if has_proxy(cluster) {
+            text +=
+                &format!("Add each host of the application to its last job, as HOST:{PROXY_ADMIN_PORT}.\n");
+        }
+        text += "\n";
     }
     text
 }
@@ -132,7 +134,8 @@ pub(super) fn replaced(
         .map(|(name, unit)| format!("Install {} again, and restart {unit}.\n", files.quoted(name)))
         .collect();
     format!(
-        "{}\nThen, on this machine:\n  . {}{commands}\n\n{lists}\n\
+        "{}\nThen, on this machine:\n  . {}{commands}\n\n\
+         For daily backups, run on the new host as root:\n  {ENABLE_BACKUPS}\n\n{lists}\n\
          {ADMIN_FILE} has the new address. Give it to your clients in place of {}.\n{copies}\
          Stop node {} if it runs, and delete {}. Its certificates stay valid until they expire, so wipe its disk.{}",
         start(files, slice::from_ref(new)),

@@ -10,6 +10,7 @@ mod host;
 mod instructions;
 
 use std::path::PathBuf;
+use std::slice;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -30,7 +31,7 @@ use host::{ExtraName, Host};
 #[command(after_help = "\
 Writes a private CA, an administrator with a random password, and one bundle for each node's /etc/raftline.
 Another bundle is for the proxy on the applications' hosts. Prints what to copy where. Never contacts the hosts.
-Only --replace rewrites files: admin.env, proxy.env and the member lists.
+--replace rewrites admin.env, proxy.env and the member lists. It, --add and --renew update the proxy's copy of the CA.
 
 Examples:
   raftline init --dir prod 10.0.0.1 10.0.0.2 10.0.0.3     prepare a new cluster
@@ -176,6 +177,7 @@ fn add(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
     for node in &nodes {
         cluster.bundle(files, &authority, node)?;
     }
+    companions::update_proxy(files, &cluster, &authority, &nodes);
     if is_split {
         return Ok(instructions::split(files, &nodes, false, has_new_names));
     }
@@ -193,6 +195,7 @@ fn replace(files: &mut Files, arguments: &Arguments, id: u64, host: &Host) -> an
     let has_new_names = cluster.add_names(files, &arguments.extra_name)?;
     let (old, new) = cluster.replace(files, id, host)?;
     cluster.bundle(files, &authority, &new)?;
+    companions::update_proxy(files, &cluster, &authority, slice::from_ref(&new));
     Ok(instructions::replaced(files, &cluster, &old, &new, has_new_names))
 }
 
@@ -207,6 +210,7 @@ fn renew(files: &mut Files, arguments: &Arguments) -> anyhow::Result<String> {
     for node in cluster.nodes() {
         cluster.issue(files, &authority, &format!("{directory}/"), node)?;
     }
+    companions::update_proxy(files, &cluster, &authority, &[]);
     Ok(instructions::renewed(files, &directory, cluster.nodes()))
 }
 

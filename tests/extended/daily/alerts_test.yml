@@ -276,3 +276,39 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: raftline, instance: a}
             exp_annotations: {summary: "a takes over 250 ms for 1% of its reads. Check SLOWLOG."}
+  - interval: 1m
+    input_series:
+      - series: 'up{job="proxies-raftline-prod",instance="a"}'
+        values: 1x9 0x20
+      - series: 'raftline_proxy_has_leader{job="proxies-raftline-prod",instance="b"}'
+        values: 1x9 0x20
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineProxyDown, exp_alerts: []}
+      - {eval_time: 9m, alertname: RaftlineProxyNotReady, exp_alerts: []}
+      - {eval_time: 20m, alertname: RaftlineNodeDown, exp_alerts: []}
+      - {eval_time: 20m, alertname: RaftlineClusterDown, exp_alerts: []}
+      - eval_time: 12m
+        alertname: RaftlineProxyDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: proxies-raftline-prod, instance: a}
+            exp_annotations: {summary: "The proxy a does not respond. Check the process and its log."}
+      - eval_time: 12m
+        alertname: RaftlineProxyNotReady
+        exp_alerts:
+          - exp_labels: {severity: critical, job: proxies-raftline-prod, instance: b}
+            exp_annotations: {summary: "The proxy b cannot serve. Its /readyz and its log give the reason."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_proxies{job="raftline",instance="a"}'
+        values: 1x9 0x20
+      - series: 'raftline_proxies{job="raftline",instance="b"}'
+        values: 0x30
+      - series: 'raftline_proxies{job="raftline-2",instance="a"}'
+        values: 0x30
+    alert_rule_test:
+      - {eval_time: 9m, alertname: RaftlineProxiesGone, exp_alerts: []}
+      - eval_time: 12m
+        alertname: RaftlineProxiesGone
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline}
+            exp_annotations: {summary: "No proxy reaches raftline any more. Check the proxies and their logs."}

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use support::cluster::{Cluster, Host};
+use support::sidecar::Sidecar;
 use support::tools::require_tool;
 use support::wait::{SOON, wait_until};
 use support::workload::put;
@@ -42,11 +43,13 @@ fn prometheus_has_data_for_every_panel_and_alert() {
     let limited = Cluster::builder(3).set("limits", "max_memory = '64MiB'");
     let (cluster, address) = (limited.start().flushed(), Host::reserve().address(0));
     let targets = [1, 2, 3].map(|id| cluster.admin_address(id));
-    let job =
-        json!({"job_name": "raftline", "scrape_interval": "1s", "static_configs": [{"targets": targets}]});
+    let proxy = Sidecar::start(&cluster.addresses(), &[]).ready();
+    let jobs = [("raftline", &targets[..]), ("proxies-raftline", &[proxy.admin])].map(
+        |(name, targets)| json!({"job_name": name, "scrape_interval": "1s", "static_configs": [{"targets": targets}]}),
+    );
     fs::write(
         cluster.folder().join("prometheus.yml"),
-        json!({"scrape_configs": [job]}).to_string(),
+        json!({"scrape_configs": jobs}).to_string(),
     )
     .unwrap();
     let flags = "--config.file prometheus.yml --storage.tsdb.path tsdb";

@@ -196,6 +196,68 @@ fn the_proxy_and_prometheus_get_the_address_of_a_replacement() {
         );
         assert!(instructions.contains(name), "{instructions}");
     }
+    assert!(instructions.contains("raftline-backup.timer"), "{instructions}");
+}
+
+#[test]
+fn proxies_get_an_admin_port_and_a_scrape_job() {
+    let it = Deployment::new();
+    for (directory, arguments, admin) in [
+        ("closed", "a.example", "127.0.0.1:7250"),
+        ("open", "--open-admin-port a.example", "0.0.0.0:7250"),
+        ("six", "--open-admin-port 2001:db8::1", "[::]:7250"),
+    ] {
+        it.sh(0, &format!("raftline init --dir {directory} {arguments}"));
+        let text = it.sh(0, &format!("cat {directory}/proxy/proxy.env"));
+        assert!(
+            text.ends_with(&format!("\nRAFTLINE_PROXY_ADMIN={admin}")),
+            "{text}"
+        );
+    }
+    it.sh(
+        0,
+        "grep 'job_name: proxies-raftline-raftline' open/prometheus.yml",
+    );
+    if support::tools::require_tool("promtool") {
+        it.sh(0, "promtool check config --syntax-only open/prometheus.yml");
+    }
+}
+
+#[test]
+fn later_runs_write_a_missing_proxy_bundle_and_update_its_ca() {
+    let it = Deployment::new();
+    it.sh(0, "raftline init --dir prod a.example b.example c.example");
+    for (arguments, hosts) in [
+        ("--renew", "a b c"),
+        ("--add d.example", "a b c d"),
+        ("--replace 3 e.example", "a b d e"),
+    ] {
+        it.sh(
+            0,
+            &format!("rm -r prod/proxy; raftline init --dir prod {arguments}"),
+        );
+        it.sh(0, "cmp prod/ca.pem prod/proxy/proxy-ca.pem");
+        let addresses = Vec::from_iter(hosts.split(' ').map(|host| format!("{host}.example:7238")));
+        it.sh(
+            0,
+            &format!(
+                "grep -x RAFTLINE_ADDR={} prod/proxy/proxy.env",
+                addresses.join(",")
+            ),
+        );
+    }
+    it.sh(
+        0,
+        "raftline init --dir new any-host; cat new/ca.pem >>prod/ca.pem",
+    );
+    it.sh(
+        0,
+        "echo OPTIONS=own >>prod/proxy/proxy.env; raftline init --dir prod --renew",
+    );
+    it.sh(
+        0,
+        "cmp prod/ca.pem prod/proxy/proxy-ca.pem; grep OPTIONS=own prod/proxy/proxy.env",
+    );
 }
 
 #[test]

@@ -21,7 +21,8 @@ pub struct Sidecar {
     pub address: SocketAddr,
     /// For signals, and for its use of resources.
     pub process: KillOnDrop,
-    admin: SocketAddr,
+    /// Where it serves its pages.
+    pub admin: SocketAddr,
     log: NamedTempFile,
 }
 
