@@ -40,7 +40,8 @@ impl FailedLogins {
         self.rejected.add(1);
         if let Some(suppressed) = self.limit.allow() {
             let user = user.unwrap_or("(unknown user)");
-            tracing::warn!(target: TARGET, user, address = client.address, suppressed, "login failed");
+            let (address, claimed_address) = (&client.address, client.claimed_address());
+            tracing::warn!(target: TARGET, user, address, claimed_address, suppressed, "login failed");
         }
     }
 
@@ -79,8 +80,7 @@ pub(in crate::client) fn applies_to(action: &Action) -> bool {
 
 /// Logs that a client reads the node's files, which hold all data.
 pub(super) fn log_history_read(client: &Client) {
-    let (user, command) = (client.details().user.clone(), "RAFT BACKUP READ");
-    tracing::info!(target: TARGET, user, address = client.address, command, "administrative command");
+    log(client, "RAFT BACKUP READ");
 }
 
 /// Logs a permitted command before it runs.
@@ -105,6 +105,10 @@ pub(in crate::client) fn log_command(client: &Client, argv: &Argv) {
         .iter()
         .map(|argument| excerpt(argument, ARGUMENT_MAX_BYTES))
         .collect();
-    let (user, command) = (client.details().user.clone(), argv.join(" "));
-    tracing::info!(target: TARGET, user, address = client.address, command, "administrative command");
+    log(client, &argv.join(" "));
+}
+
+fn log(client: &Client, command: &str) {
+    let (user, claimed_address) = (client.details().user.clone(), client.claimed_address());
+    tracing::info!(target: TARGET, user, address = client.address, claimed_address, command, "administrative command");
 }

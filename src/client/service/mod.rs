@@ -13,7 +13,7 @@ mod monitors;
 pub(super) mod options;
 pub(super) mod pauses;
 pub(super) mod pins;
-mod proxies;
+pub(super) mod proxies;
 pub(super) mod quantum;
 pub(super) mod receipts;
 pub(super) mod registry;

@@ -6,6 +6,7 @@ pub(crate) mod programs;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt::Write;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -47,6 +48,8 @@ pub(crate) struct Client {
     /// Whether it is the client of a proxy, whose address it has.
     pub(crate) is_linked: bool,
     pub(crate) address: String,
+    /// Its own address, as its proxy claims it. Any client can pose as a proxy, so it is only displayed.
+    claimed_address: Option<SocketAddr>,
     /// The address that it connected to; empty where that is not known.
     pub(crate) local_address: String,
     /// What tracking clients redirect to it. Its signal also announces a change of users.
@@ -129,13 +132,13 @@ impl Registry {
     pub(crate) fn register_link(
         self: &Arc<Self>,
         proxy: &Client,
-        token: u128,
+        (token, claimed_address): (u128, Option<SocketAddr>),
         mode: ReadMode,
         killer: AbortHandle,
     ) -> Registered {
         let id = LINKED_IDS.start + token as u64 % (LINKED_IDS.end - LINKED_IDS.start);
         self.register_as(
-            Some(id),
+            Some((id, claimed_address)),
             (proxy.address.clone(), proxy.local_address.clone()),
             mode,
             killer,
@@ -144,11 +147,12 @@ impl Registry {
 
     fn register_as(
         self: &Arc<Self>,
-        linked_id: Option<u64>,
+        link: Option<(u64, Option<SocketAddr>)>,
         (address, local_address): (String, String),
         mode: ReadMode,
         killer: AbortHandle,
     ) -> Registered {
+        let (linked_id, claimed_address) = link.unzip();
         let mut clients = lock(&self.clients);
         clients.last_id += 1;
         let client = Arc::new(Client {
@@ -157,6 +161,7 @@ impl Registry {
                 .unwrap_or(clients.last_id),
             is_linked: linked_id.is_some(),
             address,
+            claimed_address: claimed_address.flatten(),
             local_address,
             redirected: Invalidations::default(),
             since: Instant::now(),
@@ -364,7 +369,8 @@ impl Client {
         );
         let _ = write!(
             line,
-            " read={} tot-net-in={} tot-net-out={} tot-cmds={}",
+            "{} read={} tot-net-in={} tot-net-out={} tot-cmds={}",
+            self.claim_field(),
             match details.mode {
                 ReadMode::Quorum => "quorum",
                 ReadMode::Lease => "lease",
@@ -375,6 +381,17 @@ impl Client {
             details.commands,
         );
         line
+    }
+
+    /// For the log.
+    pub(crate) fn claimed_address(&self) -> Option<String> {
+        self.claimed_address.map(|address| address.to_string())
+    }
+
+    /// The claimed address as a field, with a leading space; empty without a claim.
+    pub(super) fn claim_field(&self) -> String {
+        self.claimed_address
+            .map_or(String::new(), |address| format!(" claimed-addr={address}"))
     }
 }
 

@@ -73,7 +73,8 @@ impl Slowlog {
             time_s,
             micros,
             argv: argv.iter().map(excerpt).collect(),
-            address: client.address.clone(),
+            // Libraries expect six elements, and take the port from the end of this one.
+            address: client.address.clone() + &client.claim_field(),
             name: client.details().name.clone(),
         });
         self.next_id += 1;

@@ -1,6 +1,10 @@
 //! What the cluster shows of its proxies and their clients.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
 use serde_json::{Value, json};
+use support::client::Reply;
 use support::cluster::Cluster;
 use support::sidecar::Sidecar;
 use support::wait::{SOON, wait_until};
@@ -56,4 +60,45 @@ fn status_lists_the_proxies_and_the_admin_port_names_no_host() {
         wait_for_proxies(&cluster, others[0], &json!([[2, others]]))[0]["id"],
         id
     );
+}
+
+#[test]
+fn the_address_that_a_proxy_claims_for_a_client_is_shown_and_selects_nothing() {
+    let cluster = Cluster::start(3).flushed();
+    let (proxy, leader) = (
+        Sidecar::start(&cluster.addresses(), &[]).ready(),
+        cluster.leader(),
+    );
+    put(
+        &mut cluster.client(leader),
+        "CONFIG SET slowlog-log-slower-than 0",
+    );
+    let stream = TcpStream::connect(proxy.address).unwrap();
+    stream.set_read_timeout(Some(SOON)).unwrap();
+    let (own, mut replies) = (stream.local_addr().unwrap(), BufReader::new(&stream).lines());
+    let mut call = |line: &str| {
+        writeln!(&stream, "{line}").unwrap();
+        replies.next().unwrap().unwrap()
+    };
+    assert_eq!(call("FLUSHALL"), "+OK");
+
+    let claim = format!(" claimed-addr={own}");
+    for (id, command) in [(cluster.follower(), "CLIENT LIST"), (leader, "SLOWLOG GET 100")] {
+        wait_until(command, SOON, || {
+            let text = format!("{:?}", cluster.call(id, command));
+            let is_shown = text.contains(&claim) && !text.contains(&format!(" addr={own}"));
+            is_shown.then_some(()).ok_or(text)
+        });
+    }
+    wait_until("the audit log", SOON, || {
+        let lines = cluster.logged(leader, &["administrative command", "FLUSHALL", "claimed_address"]);
+        (lines.iter().any(|line| line.contains(&own.to_string())))
+            .then_some(())
+            .ok_or(lines)
+    });
+    assert_eq!(
+        cluster.call(leader, &format!("CLIENT KILL ADDR {own}")),
+        Reply::Integer(0)
+    );
+    assert_eq!(call("INCR n"), ":1");
 }

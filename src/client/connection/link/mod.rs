@@ -21,7 +21,8 @@ use super::state::link::{Pipe, Transport};
 use super::state::timed_out;
 use crate::client::service::Service;
 use crate::client::service::counters::Connected;
-use crate::client::service::registry::Client;
+use crate::client::service::proxies::Counted;
+use crate::client::service::registry::{Client, Registered};
 use crate::kv::Reply;
 use crate::node::{Node, OpenLink, Outcome, ReadMode, Task};
 use crate::wire::link::{Opening, TOKEN_BYTES};
@@ -59,14 +60,8 @@ pub(super) async fn serve_proxy<S: AsyncRead + AsyncWrite + Unpin>(
         _ => return Err(io::Error::other("the first frame opens no link or watch")),
     };
     let link = promptly(service, shutdown, open(&service.node, &opening)).await?;
-    let origin = opening.origin.as_ref();
-    let _counted = service
-        .proxies
-        .on_link(proxy, origin.map_or(0, |origin| origin.proxy));
     let (killer, killable) = AbortHandle::new_pair();
-    let registered = service
-        .clients
-        .register_link(proxy, link.id.token, service.options.read_mode, killer);
+    let (registered, _counted) = register(service, proxy, link.id.token, &opening, killer);
     let accepted = Accepted {
         id: link.id,
         pipe: pipe.clone(),
@@ -100,6 +95,27 @@ pub(super) async fn serve_proxy<S: AsyncRead + AsyncWrite + Unpin>(
         .await
         .flatten()
         .unwrap_or(Ok(()))
+}
+
+/// Lists the link's client, and counts it for its proxy.
+fn register<'a>(
+    service: &'a Service,
+    proxy: &Client,
+    token: u128,
+    opening: &Opening,
+    killer: AbortHandle,
+) -> (Registered, Counted<'a>) {
+    let (origin, mode) = (
+        opening.origin.clone().unwrap_or_default(),
+        service.options.read_mode,
+    );
+    let claimed_address = origin.client.parse().ok();
+    (
+        service
+            .clients
+            .register_link(proxy, (token, claimed_address), mode, killer),
+        service.proxies.on_link(proxy, origin.proxy),
+    )
 }
 
 async fn promptly<T>(
