@@ -75,9 +75,37 @@ pub(super) fn metrics(
     metrics.counters("lease_reads", help, "outcome", move || {
         source.resources().lease_reads
     });
+    register_usage(&mut metrics, node, service);
     register_protection(&mut metrics, node);
     register_resources(&mut metrics, node, service);
     metrics
+}
+
+/// What clients run and store. No label has a client's text.
+fn register_usage(metrics: &mut Metrics, node: &Node, service: &Arc<Service>) {
+    register! { metrics, service;
+        /// Reads on this node that found their key
+        counter keyspace_hits = service.counters().hits();
+        /// Reads on this node that did not find their key
+        counter keyspace_misses = service.counters().misses();
+    }
+    let (node, service) = (node.clone(), Arc::clone(service));
+    let help = "Executions of each command that has run on this node, also in transactions and scripts";
+    metrics.counters("command_calls", help, "command", move || {
+        let called = service.traffic().busiest(usize::MAX).into_iter();
+        called.map(|called| (called.command, called.calls)).collect()
+    });
+    metrics.gauges(
+        "database_keys",
+        "Keys in each database that has any",
+        "database",
+        move || {
+            let sizes = node.database_sizes().into_iter().flatten();
+            sizes
+                .map(|size| (size.db.to_string(), size.keys))
+                .collect()
+        },
+    );
 }
 
 fn register_protection(metrics: &mut Metrics, node: &Node) {

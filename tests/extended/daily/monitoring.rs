@@ -10,6 +10,7 @@ use support::tools::require_tool;
 use support::wait::{SOON, wait_until};
 use support::workload::put;
 
+use super::protection::wait_for_metrics;
 use super::{run, spawn};
 
 const ALERTS: &str = include_str!("../../../config/monitoring/alerts.yml");
@@ -87,4 +88,31 @@ fn prometheus_has_data_for_every_panel_and_alert() {
                 .ok_or(text)
         });
     }
+}
+
+#[test]
+fn metrics_count_hits_commands_and_the_keys_of_each_database() {
+    let cluster = Cluster::start(1).flushed();
+    let mut client = cluster.client(1);
+    for line in [
+        "MSET a 1 b 2",
+        "GET a",
+        "get b",
+        "GET c",
+        "SELECT 3",
+        "SET a 1",
+        "NOSUCH",
+    ] {
+        client.call(line).unwrap();
+    }
+    let lines = [
+        "keyspace_hits_total 2",
+        "keyspace_misses_total 1",
+        r#"command_calls_total{command="get"} 3"#,
+        r#"command_calls_total{command="mset"} 1"#,
+        r#"database_keys{database="0"} 2"#,
+        r#"database_keys{database="3"} 1"#,
+    ];
+    wait_for_metrics(&cluster, 1, &lines);
+    assert!(!cluster.http(1, "/metrics").to_lowercase().contains("nosuch"));
 }

@@ -10,7 +10,7 @@ use support::wait::{SOON, wait_until};
 use super::run;
 use super::status::wait_for_status;
 
-fn wait_for_metrics(cluster: &Cluster, id: u64, lines: &[&str]) {
+pub fn wait_for_metrics(cluster: &Cluster, id: u64, lines: &[&str]) {
     wait_until("the metrics", SOON, || {
         let page = cluster.http(id, "/metrics");
         let is_there = |line: &&&str| page.contains(&format!("\nraftline_{line}\n"));
