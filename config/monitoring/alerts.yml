@@ -52,6 +52,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The nodes of {{ $labels.job }} have different settings. Run raftline status."
+      # For daily backups. Change the hours if you have another schedule.
+      - alert: RaftlineBackupOld
+        expr: time() - (max by (job) (raftline_last_backup_timestamp_seconds) > 0) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old. Check its timer."
       - alert: RaftlineFrequentElections
         expr: max by (job) (changes(raftline_term[15m])) > 5
         labels: {severity: warning}

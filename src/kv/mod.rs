@@ -95,6 +95,7 @@ pub(crate) use apply::scripts::draft::{Draft, Evaluation};
 pub(crate) use apply::scripts::prepared::Prepared;
 pub(crate) use apply::write::Dedup;
 pub(crate) use commands::args::{Args, Argv, Span, err};
+pub(crate) use commands::backup::RecordBackup;
 pub(crate) use commands::cache::{
     ConfigureCacheDatabases, EvictKeys, GetCacheDatabases, ReplaceMemoryLimit, SetEviction,
 };

@@ -47,8 +47,8 @@ pub(crate) use api::{
     Browse, CommandCalls, Cursor, Cursors, Inspection, Permit, Protection, RedisMode, Rescue, Resources,
 };
 pub(crate) use api::{InFlight, LinkedWait, Task, Tasks, TrackedReads, scan_cursor};
+pub(crate) use api::{LastBackup, Proxies, ProxyDetails, ProxyView};
 pub(crate) use api::{Presence, Silence, SplitInfo, SplitStep, Withdrawal, abandoned_write};
-pub(crate) use api::{Proxies, ProxyDetails, ProxyView};
 pub(crate) use cluster::{Replication, ShardMap, is_announcement, uncovered};
 pub use context::{APPLY_WRITTEN_BYTES, Host, Now, Options as MachineOptions, SnapshotEvent};
 pub(crate) use diagnostics::{

@@ -101,9 +101,7 @@ fn register_usage(metrics: &mut Metrics, node: &Node, service: &Arc<Service>) {
         "database",
         move || {
             let sizes = node.database_sizes().into_iter().flatten();
-            sizes
-                .map(|size| (size.db.to_string(), size.keys))
-                .collect()
+            sizes.map(|size| (size.db.to_string(), size.keys)).collect()
         },
     );
 }
@@ -112,6 +110,8 @@ fn register_protection(metrics: &mut Metrics, node: &Node) {
     register! { metrics, node;
         /// How many more voters can fail before the quorum is lost
         gauge failures_tolerated = node.protection().failures_tolerated;
+        /// Unix time at which the last backup was complete; 0 before the first
+        gauge last_backup_timestamp_seconds = node.protection().last_backup.map_or(0, |backup| backup.at_ms / 1000);
         /// Settings that all members should share, and that differ
         gauge differing_settings = node.protection().warnings.len() as u64;
     }

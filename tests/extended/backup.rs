@@ -212,8 +212,12 @@ fn a_restarted_survivor_saves_everything_in_its_log() {
     let selections = [&[][..], &["--db", "3", "--prefix", "h"]];
     let exports = selections.map(|flags| exported(&cluster, 3, flags));
     assert_eq!(exports.each_ref().map(Vec::len), [4, 1], "{exports:?}");
+    let hash_before = cluster.answering(3).state_hash;
     run_on(&cluster, &[3], &["backup", text(&whole)]);
+    assert_eq!(state_hash(&whole), hash_before);
+    // The state now also has the time of that backup.
     cluster.caught_up(3);
+    let hash = cluster.answering(3).state_hash;
     cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));
     run_on(
         &cluster,
@@ -226,13 +230,13 @@ fn a_restarted_survivor_saves_everything_in_its_log() {
             text(&stopped),
         ],
     );
-    assert_eq!(state_hash(&stopped), state_hash(&whole));
+    assert_eq!(state_hash(&stopped), hash);
 
     cluster.restart(3);
     let before = cluster.answering(3);
     let output = run_on(&cluster, &[1, 2, 3], &["backup", "--stale", text(&stale)]);
     assert!(output.contains("does not know to be committed"), "{output}");
-    assert_eq!(state_hash(&stale), state_hash(&whole));
+    assert_eq!(state_hash(&stale), hash);
     assert_eq!(
         selections.map(|flags| exported(&cluster, 3, &[flags, &["--stale"]].concat())),
         exports

@@ -291,7 +291,7 @@ impl Permissions {
             Action::Operate(_) if matches!(commands::subcommand_of(argv), Some(("RAFT", "SPLIT"))) => {
                 self.check_all_rights("split a shard")
             }
-            // RAFT FENCE.
+            // RAFT FENCE and RAFT BACKUP DONE.
             Action::Operate(task) if task.is_write() => self.grants.check_scope(Scope::Everything),
             Action::Connection(ConnectionAction::Select(Selection::Unchecked(db))) => {
                 self.grants.check_database(*db)

@@ -3,7 +3,7 @@
 use crate::base::address::{is_address, is_unspecified};
 use crate::base::slot::SlotRange;
 use crate::kv::flag::*;
-use crate::kv::{Error, Fence, Write};
+use crate::kv::{Error, Fence, RecordBackup, Write};
 use crate::node::{Inspection, MembershipChange, Rescue, Task};
 use crate::raft::{Addresses, NodeId};
 
@@ -82,10 +82,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("writes a snapshot on this node and compacts its log; returns +OK when done")
         .parser(|_| Ok(Action::Operate(Task::Snapshot))),
     subcommand("BACKUP", -2)
-        .syntax("[STALE|POSITION|DELETIONS|FILES directory|READ file offset length]")
+        .syntax("[STALE|POSITION|DONE|DELETIONS|FILES directory|READ file offset length]")
         .summary(
             "returns the whole state for raftline backup: its index, its key count, and the data in chunks; \
-             STALE needs no quorum, and POSITION shows where this node's log ends; the others serve raftline undo",
+             STALE needs no quorum, POSITION shows where this node's log ends, and DONE records that a backup is \
+             complete; the others serve raftline undo",
         )
         .parser(backup),
     subcommand("SYNCTIME", 2)
@@ -130,6 +131,9 @@ fn backup(args: &Args<'_>) -> Result<Action, Error> {
     let has = |option: &[u8]| args.len() == 3 && args.bytes(2).eq_ignore_ascii_case(option);
     if has(b"POSITION") {
         return Ok(Action::Operate(Task::Rescue(Rescue::Position)));
+    }
+    if has(b"DONE") {
+        return Ok(Action::Operate(Write::new(RecordBackup {}.into(), None).into()));
     }
     let kind = match has(b"STALE") {
         true => BackupKind::Stale,

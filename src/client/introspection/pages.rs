@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::base::words::{counted, nonzero};
 use crate::kv::{Error, Reply, integer};
-use crate::node::{Member, MemberProgress, RedisMode, Role, Status};
+use crate::node::{LastBackup, Member, MemberProgress, Protection, RedisMode, Role, Status};
 use crate::raft::Index;
 use crate::storage::HistoryExtent;
 
@@ -260,9 +260,8 @@ fn overview(status: &Status, service: &Service, client: &Client) -> Vec<String> 
     page.extend(deletion_line(service, client));
     page.extend(status.members.iter().map(|member| member_line(status, member)));
     page.push(versions_line(status));
-    let (resources, protection) = (service.node.resources(), service.node.protection());
-    page.push(format!("protection: {protection}"));
-    page.extend(protection.warnings.iter().map(|text| format!("WARNING: {text}")));
+    page.extend(protection_lines(&service.node.protection()));
+    let resources = service.node.resources();
     page.extend(delay_line(&resources));
     page.extend(resources.slow_to_accept.iter().map(|node| {
         format!(
@@ -277,6 +276,15 @@ fn overview(status: &Status, service: &Service, client: &Client) -> Vec<String> 
             .map(|problem| format!("PROBLEM: {problem}")),
     );
     page
+}
+
+fn protection_lines(protection: &Protection) -> Vec<String> {
+    let mut lines = vec![format!("protection: {protection}")];
+    lines.extend(protection.last_backup.map(|backup| backup.to_string()));
+    let overdue = protection.last_backup.and_then(LastBackup::warning);
+    let warnings = protection.warnings.iter().chain(&overdue);
+    lines.extend(warnings.map(|text| format!("WARNING: {text}")));
+    lines
 }
 
 fn versions_line(status: &Status) -> String {

@@ -14,6 +14,7 @@ use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
 use tokio::runtime::Runtime;
+use tokio::time::timeout;
 
 use super::offline::load_state;
 use super::remote::{Affinity, Download, Link, Request, request};
@@ -28,6 +29,8 @@ use crate::raft::Index;
 use crate::storage::{BackupStream, BackupWriter, DiskError};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Exceeds the default time in which a node replies to a write.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `raftline backup`.
 #[derive(Debug, Args)]
@@ -278,6 +281,32 @@ impl Client {
         Ok(link)
     }
 
+    /// Tells the cluster that a backup from the node `source` is complete. The file is good even if this fails.
+    async fn record(&self, source: &String, addresses: &[String], affinity: &Affinity) {
+        let others = addresses.iter().filter(|address| *address != source);
+        let mut problems = Vec::new();
+        for address in [source].into_iter().chain(others) {
+            let recording = async {
+                let mut link = self.connect(address, affinity).await?;
+                let reply = link.call(&request!["RAFT", "BACKUP", "DONE"], None).await?;
+                // Below feature level 9, a cluster records no backup, so it reports no old one either.
+                if reply.code() != Some(b"ERR") {
+                    reply.into_result()?;
+                }
+                anyhow::Ok(())
+            };
+            match timeout(RECORD_TIMEOUT, recording).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => problems.push(format!("{address}: {error:#}")),
+                Err(_) => problems.push(format!("{address}: no reply within {RECORD_TIMEOUT:?}")),
+            }
+        }
+        warn(format_args!(
+            "the backup is complete, but raftline status may not show it: {}",
+            problems.join("; ")
+        ));
+    }
+
     /// Saves the state of the first node that delivers it. Returns the backup, if it is in a directory.
     fn back_up(
         &self,
@@ -292,10 +321,16 @@ impl Client {
             let fetched = self.runtime.block_on(async {
                 let waiting = progress::spinner("preparing the backup");
                 let link = self.connect(address, affinity).await?;
-                let download = Download::start(link, request!["RAFT", "BACKUP"]).await?;
+                let mut download = Download::start(link, request!["RAFT", "BACKUP"]).await?;
                 has_begun = true;
                 drop(waiting);
-                save(download, target, wanted).await
+                let shard = download.shard().await?;
+                let saved = save(download, target, wanted).await?;
+                // A fenced shard takes no write, and its backup lacks the current keys.
+                if !shard.is_some_and(|shard| shard.is_fenced) {
+                    self.record(address, addresses, affinity).await;
+                }
+                anyhow::Ok(saved)
             });
             match fetched {
                 // Another node would not help with a disk error.

@@ -24,7 +24,9 @@ use crate::base::address::is_socket_path;
 use crate::base::words::printable;
 use crate::kv::Split;
 use crate::net::{Resolver, TlsClient};
-use crate::node::{ClusterHealth, ClusterMember, ClusterView, LinkState, Protection, Proxies, Resources};
+use crate::node::{
+    ClusterHealth, ClusterMember, ClusterView, LastBackup, LinkState, Protection, Proxies, Resources,
+};
 
 const COLUMNS: [&str; 9] = [
     "ID", "ADDRESS", "ROLE", "VERSION", "TERM", "COMMIT", "APPLIED", "KEYS", "DATA",
@@ -145,6 +147,9 @@ struct Report {
     /// As the leader sees it. `None` without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     protection: Option<Protection>,
+    /// From any member, because it matters most when the quorum is lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_backup: Option<LastBackup>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shards: Vec<ShardReport>,
     /// Whether other shards have replaced the first that replied, so that its problems no longer matter.
@@ -176,8 +181,14 @@ impl Report {
             .max_by_key(|view| view.applied);
         warnings.extend(latest.and_then(|view| view.deletion.clone()));
         let leader = views.clone().find(|member| Some(member.id) == view.leader);
-        let mut protection = leader.map(|leader| leader.protection.clone());
+        let mut protection = leader.map(|leader| Protection {
+            last_backup: None,
+            ..leader.protection.clone()
+        });
         warnings.extend(protection.iter_mut().flat_map(|found| take(&mut found.warnings)));
+        let newest = views.clone().max_by_key(|view| view.applied);
+        let last_backup = newest.and_then(|view| view.protection.last_backup);
+        warnings.extend(last_backup.and_then(LastBackup::warning));
         let is_split = views
             .flat_map(|view| &view.problems)
             .any(|text| text.starts_with(Split::COMPLETE));
@@ -191,6 +202,7 @@ impl Report {
             problems: if is_split { Vec::new() } else { problems(view) },
             warnings,
             protection,
+            last_backup,
             shards: Vec::new(),
             is_split,
         }
@@ -210,9 +222,12 @@ impl Report {
         let resources = members.filter_map(|row| Some((row.id, row.resources.as_ref()?)));
         resources::write_tables(out, &resources.collect::<Vec<_>>())?;
         proxies::write(out, &self.proxies)?;
-        let line = |protection: &Protection| printable(&protection.to_string());
-        (self.protection.iter())
-            .try_for_each(|protection| writeln!(out, "protection: {}\n", line(protection)))
+        let protection = self
+            .protection
+            .iter()
+            .map(|protection| format!("protection: {protection}"));
+        let mut lines = protection.chain(self.last_backup.map(|backup| backup.to_string()));
+        lines.try_for_each(|line| writeln!(out, "{}\n", printable(&line)))
     }
 }
 

@@ -64,6 +64,7 @@ async fn extend(
         Err(error) => Some(format!("cannot list the shards: {error:#}")),
     };
     (all.problems, all.warnings, all.protection) = (Vec::from_iter(problem), Vec::new(), None);
+    all.last_backup = None;
     let others = listed.iter().flatten().filter(|shard| !shard.is_own);
     let others = others.map(async |shard| {
         let addresses = &shard.addresses;
@@ -118,6 +119,7 @@ fn unreachable(cluster: &str, error: &anyhow::Error) -> Report {
         problems: vec![error.to_string().replace("\n ", ";")],
         warnings: Vec::new(),
         protection: None,
+        last_backup: None,
         shards: Vec::new(),
         is_split: false,
     }

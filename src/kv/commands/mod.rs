@@ -12,6 +12,7 @@
 //! `DELPREFIX` in `generic::keys` is an example of a write, and `LEASE LIST` in `leases` of a read.
 
 pub(super) mod args;
+pub(super) mod backup;
 mod bitmaps;
 mod blocking;
 pub(super) mod cache;
@@ -122,7 +123,7 @@ families! {
     "scripting": SCRIPTS in scripts,
     "scripting": FUNCTIONS in functions,
     "pubsub": PUBSUB in pubsub,
-    ; cache, collections::tables, delivery, generic::describe, legacy::offers, legacy::reservations,
+    ; backup, cache, collections::tables, delivery, generic::describe, legacy::offers, legacy::reservations,
       offers, redelivery, returns, shard, users, waiters
 }
 

@@ -62,6 +62,8 @@
 //!
 //! **Read leases.** From level 7, a chunk of kind 66 precedes the records unless the hold time is 0: `milliseconds`.
 //!
+//! **Last backup.** From level 9, a chunk of kind 68 follows that once a backup is recorded: `Unix milliseconds`.
+//!
 //! **Ropes.** A string that is held as a rope also makes all records of kind 8, and has the type byte 128.
 //!
 //! **Validation.** [`Restore`] checks each chunk on arrival and the whole state at the end. It allocates for the bytes
@@ -107,6 +109,7 @@ const EVICTION: u8 = 64;
 const SPLIT: u8 = 65;
 const READ_LEASE: u8 = 66;
 const CONFIGURED_CACHE: u8 = 67;
+const LAST_BACKUP: u8 = 68;
 const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.

@@ -9,9 +9,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     CACHE, CACHED_REPLIES, CHUNK_BYTES, CONFIGURED_CACHE, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD,
-    IMPORT, LEASES, LIBRARIES, POPS, READ_LEASE, RECORD_HEAD_MAX_BYTES, RECORDS, RECORDS_AND_LEASES,
-    REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS,
-    TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
+    IMPORT, LAST_BACKUP, LEASES, LIBRARIES, POPS, READ_LEASE, RECORD_HEAD_MAX_BYTES, RECORDS,
+    RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES,
+    TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::kv::apply::encoding::write::put_user;
 use crate::kv::codec::Field;
@@ -46,6 +46,7 @@ impl View {
             self.configured_cache().map(Item::ConfiguredCache),
             self.eviction().map(Item::Eviction),
             self.read_lease_hold_ms().map(Item::ReadLease),
+            self.last_backup_ms().map(Item::LastBackup),
             (added > 0).then_some(Item::DatabaseCount(added)),
         ];
         items.into_iter().flatten()
@@ -169,6 +170,7 @@ enum Item<'a> {
     ConfiguredCache(u64),
     Eviction(Eviction),
     ReadLease(u64),
+    LastBackup(u64),
     Shard((Shard, u64)),
     Roster(&'a [u8]),
     Split(&'a [u8]),
@@ -204,6 +206,7 @@ impl<'a> Item<'a> {
             Item::ConfiguredCache(_) => CONFIGURED_CACHE,
             Item::Eviction(_) => EVICTION,
             Item::ReadLease(_) => READ_LEASE,
+            Item::LastBackup(_) => LAST_BACKUP,
             Item::Shard(_) => SHARD,
             Item::Roster(_) => ROSTER,
             Item::Split(_) => SPLIT,
@@ -272,7 +275,9 @@ impl<'a> Item<'a> {
             Item::StreamNodeEntries(count) => put_setting(out, &u64::from(*count)),
             Item::Cache(databases) => put_setting(out, *databases),
             Item::Eviction(eviction) => put_setting(out, eviction),
-            Item::ReadLease(number) | Item::ConfiguredCache(number) => put_setting(out, number),
+            Item::ReadLease(number) | Item::ConfiguredCache(number) | Item::LastBackup(number) => {
+                put_setting(out, number)
+            }
             Item::Shard(shard) => put_setting(out, shard),
             Item::Import(import) => put_setting(out, import),
             Item::DatabaseCount(added) => put_setting(out, &u64::from(*added)),

@@ -31,6 +31,8 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) id_offset: u64,
     /// See [`Control::SetReadLease`](crate::kv::Control::SetReadLease).
     pub(in crate::kv) read_lease_hold_ms: u64,
+    /// See [`Store::last_backup_ms`]; 0 for none.
+    pub(in crate::kv) last_backup_ms: u64,
 }
 
 impl Settings {
@@ -70,6 +72,10 @@ impl Settings {
         let weight = match self.read_lease_hold_ms {
             0 => weight,
             hold_ms => hash_words([weight, u64::from_le_bytes(*b"readhold"), hold_ms]),
+        };
+        let weight = match self.last_backup_ms {
+            0 => weight,
+            at_ms => hash_words([weight, u64::from_le_bytes(*b"backedup"), at_ms]),
         };
         match (self.added_databases, self.stream_node_entries) {
             (0, None) => weight,

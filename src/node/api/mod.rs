@@ -21,7 +21,7 @@ pub(crate) use inspection::{Browse, Cursor, Cursors, Inspection};
 pub(crate) use linked_wait::LinkedWait;
 pub(crate) use log_tail::{LogTail, Rescue};
 pub(crate) use permit::Permit;
-pub(crate) use protection::Protection;
+pub(crate) use protection::{LastBackup, Protection};
 pub(crate) use proxies::{Proxies, ProxyDetails, ProxyView};
 pub(crate) use redis_mode::RedisMode;
 pub(crate) use request::Answers;

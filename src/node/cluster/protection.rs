@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::units;
 use crate::kv::{DbIndex, Policy};
-use crate::node::api::{Protection, RedisMode};
+use crate::node::api::{LastBackup, Protection, RedisMode};
 use crate::node::context::{Context, list};
 use crate::node::memory::Limit;
 use crate::raft::NodeId;
@@ -67,6 +67,10 @@ pub(crate) fn protection(cx: &Context) -> Protection {
         eviction_policy: (policy != Policy::NoEviction).then(|| policy.name().into()),
         cache_databases: caches.into_iter().map(DbIndex::get).collect(),
         read_mode: read_mode(cx.options.lease_reads).into(),
+        last_backup: cx.store.last_backup_ms().map(|at_ms| LastBackup {
+            at_ms,
+            age_ms: cx.now.wall_ms.saturating_sub(at_ms),
+        }),
         warnings: ROWS.iter().filter_map(|row| difference(row, &members)).collect(),
     }
 }

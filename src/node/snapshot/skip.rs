@@ -42,7 +42,7 @@ pub(crate) fn seed_state(backup: Store, generation: u32) -> Store {
         true => backup.applied() + u64::from(generation),
         false => backup.clone().for_new_cluster(generation).applied(),
     };
-    backup.rebased(index, None)
+    backup.without_last_backup().rebased(index, None)
 }
 
 /// Whether only a restored or loaded cluster can have reached this index.

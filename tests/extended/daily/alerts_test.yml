@@ -312,3 +312,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: raftline}
             exp_annotations: {summary: "No proxy reaches raftline any more. Check the proxies and their logs."}
+  - interval: 1m
+    input_series:
+      - series: 'raftline_last_backup_timestamp_seconds{job="raftline",instance="a"}'
+        values: 3600x1700
+      - series: 'raftline_last_backup_timestamp_seconds{job="raftline",instance="lagging"}'
+        values: 60x1700
+      - series: 'raftline_last_backup_timestamp_seconds{job="raftline-never",instance="a"}'
+        values: 0x1700
+    alert_rule_test:
+      - {eval_time: 26h50m, alertname: RaftlineBackupOld, exp_alerts: []}
+      - eval_time: 28h
+        alertname: RaftlineBackupOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftline}
+            exp_annotations: {summary: "The last backup of raftline is 1d 3h 0m 0s old. Check its timer."}

@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use raftline::kv::FeatureLevel;
 use serde_json::{Value, json};
 use support::cluster::{Cluster, Host};
 use support::sidecar::Sidecar;
@@ -11,7 +12,7 @@ use support::wait::{SOON, wait_until};
 use support::workload::put;
 
 use super::protection::wait_for_metrics;
-use super::{run, spawn};
+use super::{expect, run, spawn};
 
 const ALERTS: &str = include_str!("../../../config/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../config/monitoring/dashboard.json");
@@ -44,6 +45,8 @@ fn prometheus_has_data_for_every_panel_and_alert() {
     let limited = Cluster::builder(3).set("limits", "max_memory = '64MiB'");
     let (cluster, address) = (limited.start().flushed(), Host::reserve().address(0));
     let targets = [1, 2, 3].map(|id| cluster.admin_address(id));
+    cluster.await_level(FeatureLevel::LATEST.0);
+    expect(&cluster, "raftline backup copy", 0, &[]);
     let proxy = Sidecar::start(&cluster.addresses(), &[]).ready();
     let jobs = [("raftline", &targets[..]), ("proxies-raftline", &[proxy.admin])].map(
         |(name, targets)| json!({"job_name": name, "scrape_interval": "1s", "static_configs": [{"targets": targets}]}),

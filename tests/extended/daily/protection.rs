@@ -1,5 +1,7 @@
 //! What `status` and the metrics say about the settings that protect the data. Release 0.1.6 shows none of it.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use raftline::kv::FeatureLevel;
 use serde_json::{Value, json};
 use support::client::Reply;
@@ -7,8 +9,8 @@ use support::cluster::Cluster;
 use support::membership::change;
 use support::wait::{SOON, wait_until};
 
-use super::run;
 use super::status::wait_for_status;
+use super::{expect, run};
 
 pub fn wait_for_metrics(cluster: &Cluster, id: u64, lines: &[&str]) {
     wait_until("the metrics", SOON, || {
@@ -122,4 +124,102 @@ fn the_configured_cache_databases_apply_when_they_change_and_stay_when_they_are_
         );
     }
     assert_eq!(cluster.call(1, "SELECT 20"), Reply::ok());
+}
+
+/// The time of the last backup in `status`, as this node reports it.
+fn last_backup_ms(cluster: &Cluster, id: u64) -> Option<u64> {
+    let report: Value = wait_until("the status", SOON, || {
+        serde_json::from_str(&run(cluster, id, "raftline status --json").1)
+    });
+    report["last_backup"]["at_ms"].as_u64()
+}
+
+#[test]
+fn only_a_complete_backup_is_recorded_and_its_time_outlasts_the_nodes() {
+    let mut cluster = Cluster::start(3).flushed();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    expect(
+        &cluster,
+        "raftline backup - >/dev/full",
+        1,
+        &["no backup was made"],
+    );
+    expect(
+        &cluster,
+        "raftline backup --stale rescued; raftline export keys.jsonl",
+        0,
+        &[],
+    );
+    assert_eq!(last_backup_ms(&cluster, 1), None);
+    wait_for_metrics(&cluster, 1, &["last_backup_timestamp_seconds 0"]);
+
+    let (code, text) = run(&cluster, cluster.follower(), "raftline backup first");
+    assert!(code == 0 && text.lines().count() == 1, "{text}");
+    let at_ms = last_backup_ms(&cluster, 1).unwrap();
+    assert!(
+        UNIX_EPOCH
+            .elapsed()
+            .unwrap()
+            .abs_diff(Duration::from_millis(at_ms))
+            < SOON
+    );
+    wait_for_status(&cluster, 0, &["\nlast backup: ", "s ago, at 20"]);
+
+    let (metric, leader) = (
+        format!("last_backup_timestamp_seconds {}", at_ms / 1000),
+        cluster.leader(),
+    );
+    assert!(cluster.page(leader).contains("last backup: "));
+    assert_eq!(cluster.call(leader, "RAFT SNAPSHOT"), Reply::ok());
+    cluster.ids().into_iter().for_each(|id| cluster.kill_9(id));
+    cluster.restart(leader);
+    assert_eq!(last_backup_ms(&cluster, leader), Some(at_ms), "without a quorum");
+    cluster.kill_9(leader);
+    let others = cluster.ids_without(leader);
+    others.iter().for_each(|id| cluster.restart(*id));
+    wait_for_metrics(&cluster, cluster.leader_among(&others), &[&metric]);
+    assert_eq!(run(&cluster, others[0], "raftline backup --dir more").0, 0);
+    assert!(last_backup_ms(&cluster, others[0]).unwrap() > at_ms);
+}
+
+#[test]
+fn the_backup_user_records_a_backup_and_a_restored_cluster_has_had_none() {
+    let mut cluster = Cluster::start(1).flushed();
+    cluster.await_level(FeatureLevel::LATEST.0);
+    for user in ["saver on >pw ~* +raft|backup", "partial on >pw ~a* +raft|backup"] {
+        assert_eq!(cluster.call(1, &format!("ACL SETUSER {user}")), Reply::ok());
+    }
+    let mut partial = cluster.client(1);
+    assert_eq!(partial.call("AUTH partial pw").unwrap(), Reply::ok());
+    assert_eq!(partial.call("RAFT BACKUP DONE").unwrap().code(), Some("NOPERM"));
+    for _ in 0..2 {
+        expect(
+            &cluster,
+            "RAFTLINE_USER=saver RAFTLINE_PASSWORD=pw raftline backup copy",
+            0,
+            &[],
+        );
+        assert!(last_backup_ms(&cluster, 1).is_some());
+    }
+    cluster.kill_9(1);
+    cluster.wipe(1);
+    let restore = format!(
+        "raftline restore copy --data-dir '{}'",
+        cluster.data_folder(1).display()
+    );
+    expect(&cluster, &restore, 0, &[]);
+    cluster.restart(1);
+    wait_for_status(&cluster, 0, &["is healthy"]);
+    assert_eq!(last_backup_ms(&cluster, 1), None);
+}
+
+#[test]
+fn a_backup_below_level_9_succeeds_without_a_record() {
+    let cluster = Cluster::builder(1)
+        .set("cluster", "max_feature_level = 8")
+        .start()
+        .flushed();
+    let (code, text) = run(&cluster, 1, "raftline backup copy");
+    assert!(code == 0 && text.lines().count() == 1, "{text}");
+    assert_eq!(last_backup_ms(&cluster, 1), None);
 }

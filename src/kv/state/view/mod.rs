@@ -340,6 +340,11 @@ impl View {
         Some(self.settings.configured_cache).filter(|digest| *digest > 0)
     }
 
+    /// `None` while it is 0.
+    pub(in crate::kv) fn last_backup_ms(&self) -> Option<u64> {
+        Some(self.settings.last_backup_ms).filter(|ms| *ms > 0)
+    }
+
     pub(in crate::kv) fn cache(&self) -> Option<&DbSet> {
         self.settings.cache.as_ref()
     }
