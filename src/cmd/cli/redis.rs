@@ -30,7 +30,7 @@ use crate::net::{Stream, TlsClient, unix};
 
 const SUPPORTED: &str = "-h, -p, -s, -a, -n, -u, -t, -c, -r, -i, -e, -x, --user, --pass, --raw, --no-raw, \
                          --no-auth-warning, --tls, --insecure, --cacert, --cert, --key, --scan, --pattern, --count, \
-                         --pipe, --rdb and --eval";
+                         --hotkeys, --pipe, --rdb and --eval";
 
 /// How often `-c` follows `MOVED` for one command.
 const REDIRECTIONS_MAX: u32 = 5;
@@ -38,6 +38,7 @@ const REDIRECTIONS_MAX: u32 = 5;
 /// The options that replace the sending of commands.
 enum Mode {
     Scan,
+    HotKeys,
     Pipe,
     Rdb(PathBuf),
     Eval(PathBuf),
@@ -177,6 +178,7 @@ impl Options {
             b"--no-raw" => self.style = Style::Terminal,
             b"--no-auth-warning" => {}
             b"--scan" => self.mode = Some(Mode::Scan),
+            b"--hotkeys" => self.mode = Some(Mode::HotKeys),
             b"--pattern" => self.scan.extend(request!["MATCH", value()?]),
             b"--count" => self.scan.extend(request!["COUNT", value()?]),
             b"--pipe" => self.mode = Some(Mode::Pipe),
@@ -327,6 +329,7 @@ async fn converse(options: &Options) -> Result<bool> {
     let mut link = open(options, &options.address()).await?;
     match options.mode {
         Some(Mode::Scan) => return modes::scan(&mut link, options).await.map(|()| true),
+        Some(Mode::HotKeys) => return modes::hot_keys(&mut link, options).await.map(|()| true),
         Some(Mode::Pipe) => return modes::pipe(&mut link).await,
         _ if !options.command.is_empty() => return repeat(&mut link, options).await,
         _ => {}

@@ -60,7 +60,7 @@ impl Policy {
         !matches!(self, Policy::NoEviction | Policy::VolatileTtl)
     }
 
-    pub(crate) fn counts_uses(self) -> bool {
+    fn counts_uses(self) -> bool {
         matches!(self, Policy::VolatileLfu | Policy::AllKeysLfu)
     }
 

@@ -6,6 +6,7 @@ mod completeness;
 mod databases;
 pub mod dumps;
 mod following;
+mod hot_keys;
 mod lock;
 mod monitoring;
 mod moving;

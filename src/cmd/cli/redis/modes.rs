@@ -1,5 +1,7 @@
-//! `--scan`, `--pipe` and `--eval`. Scripts parse their output, so it has the form of Redis's.
+//! `--scan`, `--hotkeys`, `--pipe` and `--eval`. Scripts parse their output, so it has the form of Redis's.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -9,12 +11,16 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 
 use super::{Options, output};
+use crate::base::escape::quote;
 use crate::base::limits::CONFIGURATION_MAX_BYTES;
 use crate::base::text;
 use crate::cmd::remote::{Link, Reply, Request, request};
 
 /// How long the server may be silent after the input of `--pipe`. It never replies if the last request is truncated.
 const PIPE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// As many as Redis prints.
+const HOT_KEYS_MAX: usize = 16;
 
 /// A lone comma separates the keys from the other arguments.
 pub(super) fn eval_request(path: &Path, arguments: &[Bytes]) -> Result<Request> {
@@ -26,21 +32,65 @@ pub(super) fn eval_request(path: &Path, arguments: &[Bytes]) -> Result<Request> 
     Ok(request)
 }
 
+/// Returns the keys at the cursor, and advances it. It is `None` after the last keys.
+async fn next_keys(
+    link: &mut Link,
+    options: &Options,
+    cursor: &mut Option<Bytes>,
+) -> Result<Option<Vec<Reply>>> {
+    let Some(current) = cursor.take() else {
+        return Ok(None);
+    };
+    let request = [request!["SCAN", current], options.scan.clone()].concat();
+    let [next, keys] = link.call(&request, None).await?.into_array().context("SCAN")?;
+    *cursor = Some(next.into_bytes()?).filter(|next| next != "0");
+    keys.into_list().map(Some)
+}
+
 pub(super) async fn scan(link: &mut Link, options: &Options) -> Result<()> {
-    let mut cursor = Bytes::from("0");
-    loop {
-        let request = [request!["SCAN", cursor], options.scan.clone()].concat();
-        let [next, keys] = link.call(&request, None).await?.into_array().context("SCAN")?;
+    let mut cursor = Some("0".into());
+    while let Some(keys) = next_keys(link, options, &mut cursor).await? {
         let mut text = Vec::new();
-        for key in keys.into_list()? {
+        for key in keys {
             options.style.reply(&key, false, &mut text)?;
         }
         output(&text)?;
-        cursor = next.into_bytes()?;
-        if cursor == "0" {
-            return Ok(());
+    }
+    Ok(())
+}
+
+/// Prints only the summary, and none of Redis's lines on the progress.
+pub(super) async fn hot_keys(link: &mut Link, options: &Options) -> Result<()> {
+    let (mut cursor, mut hottest, mut sampled) = (Some("0".into()), BTreeSet::new(), 0);
+    while let Some(keys) = next_keys(link, options, &mut cursor).await? {
+        let keys = keys
+            .into_iter()
+            .map(Reply::into_bytes)
+            .collect::<Result<Vec<_>>>()?;
+        let requests = Vec::from_iter(keys.iter().map(|key| request!["OBJECT", "FREQ", key.clone()]));
+        sampled += keys.len();
+        for (key, reply) in keys.into_iter().zip(link.pipeline(&requests, None).await?) {
+            // A key may be gone by now.
+            if let Reply::Integer(count @ 1..) = reply.into_result()? {
+                hottest.insert((Reverse(count), key));
+            }
+            if hottest.len() > HOT_KEYS_MAX {
+                hottest.pop_last();
+            }
+        }
+        if !options.interval.is_zero() {
+            // As in Redis, `-i` is the pause for each 100 pages.
+            tokio::time::sleep(options.interval / 100).await;
         }
     }
+    let mut text =
+        format!("\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!\n").into_bytes();
+    for (Reverse(count), key) in hottest {
+        text.extend(format!("hot key found with counter: {count}\tkeyname: ").bytes());
+        quote(&key, &mut text);
+        text.push(b'\n');
+    }
+    output(&text)
 }
 
 /// Sends standard input without parsing it, and then an ECHO that marks the last reply. Returns whether no reply was

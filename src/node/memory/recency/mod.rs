@@ -7,8 +7,9 @@
 //! A node sends the records that it has changed to all other members, so a new leader has the same table. It also
 //! copies the table of each member that connects, which restores what it has missed or lost in a restart.
 //!
-//! Reads outside a cache cost nothing until a client first asks for an idle time there. From then on, all members
-//! record all databases. An idle time never reaches back beyond the start of that recording on this node.
+//! An LFU policy records all databases, so that `OBJECT FREQ` works in each, as in Redis. Otherwise, reads outside a
+//! cache cost nothing until a client first asks for an idle time there. From then on, all members record all databases.
+//! An idle time never reaches back beyond the start of that recording on this node.
 
 mod table;
 mod timeline;
@@ -76,7 +77,7 @@ fn prefix_hash(db: DbIndex, prefix: &[u8]) -> u64 {
 
 impl State {
     fn records(&self, db: DbIndex) -> bool {
-        self.records_all || self.policies.of(db).depends_on_reads()
+        self.records_all || self.policies.count_uses() || self.policies.of(db).depends_on_reads()
     }
 
     /// Returns the index at which the batch began.
@@ -240,7 +241,7 @@ impl Recency {
                     .fold(state.idle_seconds(hash, revision.unsigned_abs()), u32::min);
                 Reply::Integer(idle_seconds.into())
             }
-            Reply::Integer(revision @ 1..) if state.policies.of(db).counts_uses() => {
+            Reply::Integer(revision @ 1..) if state.policies.count_uses() => {
                 let (count, idle_seconds) = match state.table.get(hash) {
                     Some(used) => (used.count, used.idle_seconds),
                     None => (0, state.idle_seconds(hash, revision.unsigned_abs())),
