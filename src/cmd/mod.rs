@@ -54,12 +54,45 @@ use crate::node::SnapshotError;
 use crate::storage::OpenError;
 use remote::{Caller, Request, request};
 
-/// A Raft-replicated key-value store you can talk to with netcat.
+/// A Redis-compatible key-value store, replicated with Raft.
 #[derive(Debug, Parser)]
-#[command(version, arg_required_else_help = true, after_help = EXAMPLES)]
+#[command(version, arg_required_else_help = true, help_template = help_template(), after_help = EXAMPLES)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
+}
+
+/// The headings of `--help`, and their subcommands.
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Run", &["dev", "serve", "proxy"]),
+    ("Use", &["cli", "lock", "bench"]),
+    (
+        "Set up",
+        &["init", "check-config", "hash-password", "completions", "man"],
+    ),
+    ("Monitor", &["status", "ready"]),
+    ("Back up and recover", &["backup", "restore", "undo", "inspect"]),
+    ("Move data", &["import", "export", "split"]),
+];
+
+/// Lists the subcommands by group, because clap has only one heading for them.
+fn help_template() -> String {
+    let all = Command::augment_subcommands(clap::Command::new("raftline"));
+    let styles = all.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let mut text = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
+    for (heading, names) in GROUPS {
+        text += &format!("{header}{heading}:{header:#}\n");
+        for command in names.iter().filter_map(|name| all.find_subcommand(name)) {
+            let (name, about) = (
+                command.get_name(),
+                command.get_about().cloned().unwrap_or_default(),
+            );
+            text += &format!("  {literal}{name:<15}{literal:#}{about}\n");
+        }
+        text += "\n";
+    }
+    text + &format!("{header}Options:{header:#}\n{{options}}{{after-help}}")
 }
 
 const EXAMPLES: &str = "\
@@ -405,5 +438,23 @@ fn backup_error(error: SnapshotError) -> anyhow::Error {
             anyhow!("{damage}; the file is corrupt or is not a raftline backup")
         }
         error => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_mentions_redis_first_and_lists_each_subcommand_once() {
+        let (all, help) = (
+            Arguments::command(),
+            Arguments::command().render_help().to_string(),
+        );
+        assert!(help.lines().next().unwrap().contains("Redis"), "{help}");
+        for command in all.get_subcommands() {
+            let rows = help.matches(&format!("\n  {} ", command.get_name()));
+            assert_eq!(rows.count(), usize::from(!command.is_hide_set()), "{help}");
+        }
     }
 }

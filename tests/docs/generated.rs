@@ -96,11 +96,11 @@ fn subcommands_match_the_usage() {
         .unwrap();
     assert!(output.status.success(), "{output:?}");
     let usage = String::from_utf8(output.stdout).unwrap();
-    let (_, list) = usage.split_once("Commands:\n").unwrap();
-    let subcommands = list.lines().map_while(|line| line.trim().split_once(' '));
-    let rows = subcommands
-        .filter(|(name, _)| *name != "help")
-        .map(|(name, summary)| format!("| `{name}` | {} |", summary.trim()));
+    let (list, _) = usage.split_once("Options:\n").unwrap();
+    let subcommands = list
+        .lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split_once(' '));
+    let rows = subcommands.map(|(name, summary)| format!("| `{name}` | {} |", summary.trim()));
     let subcommands = table("| Subcommand | Purpose |", rows);
     check("subcommands", |_| subcommands.clone());
 }
