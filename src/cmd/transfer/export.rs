@@ -31,6 +31,7 @@ use crate::cmd::{
 };
 use crate::kv::rdb::Stamp;
 use crate::kv::{DATABASES_DEFAULT, DATABASES_MAX};
+use crate::storage::fs::{Fs, RealFs};
 
 /// The number of databases that Redis has by default.
 const REDIS_DATABASES: u32 = 16;
@@ -240,7 +241,7 @@ pub(in crate::cmd) fn replace<T>(path: &Path, write: impl FnOnce(File) -> Result
     let result = write(file.try_clone()?).and_then(|summary| {
         file.sync_all()?;
         fs::rename(&temporary, &path)?;
-        File::open(path.parent().unwrap_or(&path))?.sync_all()?;
+        RealFs.sync_dir(path.parent().unwrap_or(&path))?;
         Ok(summary)
     });
     if result.is_err() {

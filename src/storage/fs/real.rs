@@ -336,6 +336,15 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn a_directory_sync_tolerates_only_a_file_system_without_it() {
+        let unsupported = fs::File::open("/proc").unwrap().sync_all().unwrap_err();
+        assert_eq!(unsupported.kind(), io::ErrorKind::InvalidInput);
+        RealFs.sync_dir(Path::new("/proc")).unwrap();
+        RealFs.sync_dir(Path::new("/proc/missing")).unwrap_err();
+    }
+
+    #[test]
     fn files_directories_and_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let inner = dir.path().join("a/b");
