@@ -343,6 +343,29 @@ fn bind_opens_all_ports_but_the_peers_and_keeps_the_origin_check() {
     assert!(dev.process.wait().unwrap().success());
 }
 
+fn assert_commands_are_relayed(console: u16) {
+    let call = |body: String| {
+        let response = http(console, "POST /client", JSON, &body);
+        response.split_once("\r\n\r\n").unwrap().1.to_string()
+    };
+    let id = call(r#"{"open":{"node":2}}"#.into());
+    for (line, expected) in [
+        ("RAFT EVENTS 512", "lost the connection to node 1"),
+        ("RAFT EVENTS -1", "-ERR the count must be"),
+        ("PING\\nPING", "exactly one line"),
+        ("QUIT", "the node closed it"),
+        ("PING", "the connection is closed"),
+    ] {
+        let mut output = call(format!(r#"{{"send":{{"id":"{id}","line":"{line}"}}}}"#));
+        wait_until(expected, || {
+            output.contains(expected) || {
+                output += &call(format!(r#"{{"receive":{{"id":"{id}"}}}}"#));
+                false
+            }
+        });
+    }
+}
+
 #[test]
 fn the_controls_check_their_requests_and_outlive_node_1() {
     const KILL: &str = r#"{"node":1,"action":"kill"}"#;
@@ -376,19 +399,9 @@ fn the_controls_check_their_requests_and_outlive_node_1() {
             http(port, request, JSON, "").contains("no connection to node 1")
         });
     }
-    for (line, expected) in [
-        ("RAFT EVENTS 512", "lost the connection to node 1"),
-        ("RAFT EVENTS -1", "-ERR the count must be"),
-        ("PING\\nPING", "exactly one line"),
-    ] {
-        let response = http(
-            console,
-            "POST /command",
-            JSON,
-            &format!(r#"{{"node":2,"line":"{line}"}}"#),
-        );
-        assert!(response.contains(expected), "{response}");
-    }
+    let response = http(console, "POST /control", JSON, KILL);
+    assert!(response.contains("200 OK"), "a second kill: {response}");
+    assert_commands_are_relayed(console);
     dev.signal(Signal::TERM);
     assert!(dev.process.wait().unwrap().success());
 }

@@ -1,7 +1,9 @@
 // Operates the console as a user would. Usage: node scenario.mjs RAFTLINE CHROMIUM BASE_PORT
 
 import assert from "node:assert/strict";
-import { openBrowser, startDev } from "./harness.mjs";
+import { connect } from "node:net";
+import { text } from "node:stream/consumers";
+import { openBrowser, startDev, startSecured } from "./harness.mjs";
 
 const [binary, chromium, port] = process.argv.slice(2);
 const [dev, { browser, page, errors }] = await Promise.all([
@@ -11,11 +13,28 @@ const [dev, { browser, page, errors }] = await Promise.all([
 
 const see = (selector, hasText) => page.locator(selector, { hasText }).first().waitFor({ state: "attached" });
 const press = (name) => page.getByRole("button", { name, exact: true }).press("Enter");
+/** A page reloads when another cluster takes its port, which would abort a navigation. */
+const leavePage = () => page.goto("about:blank");
 
 /** Sends a command without the page, and returns the reply. */
 async function command(node, line) {
-  const response = await page.request.post(new URL("command", dev.url).href, { data: { node: Number(node), line } });
-  return (await response.text()).trim();
+  return (await text(connect(Number(port) + 10 * (node - 1), "127.0.0.1").end(`${line}\n`))).trim();
+}
+
+/** Sends a command from the box, and waits for this text to follow it. */
+async function send(line, expected) {
+  await page.getByLabel("Command", { exact: true }).fill(line);
+  await press("Send");
+  await see("#reply", expected.startsWith("(") ? expected : `> ${line} ${expected}`);
+}
+
+/** Fails the current step if the banner ever names a leader while it says that there is none. */
+function watchBanner() {
+  const { document, MutationObserver } = globalThis;
+  new MutationObserver(() => {
+    const [title, leader] = ["h2", "dd"].map((tag) => document.querySelector(`#banner ${tag}`)?.textContent);
+    if (/^No (leader|quorum)/.test(title) && leader !== "none") throw new Error(`${title} beside leader ${leader}`);
+  }).observe(document, { subtree: true, childList: true });
 }
 
 async function leader(except = 0) {
@@ -31,44 +50,69 @@ async function control(node, action) {
 /** An isolated leader soon steps down, so this holds both requests and forwards them without waiting for the page. */
 async function isolateAndSend(node) {
   await page.getByLabel("Node to control").selectOption(node);
-  const hold = async (button, path) => {
+  const hold = async (button, field) => {
     let onRequest;
     const held = new Promise((resolve) => (onRequest = resolve));
-    await page.route(`**/${path}`, (route) => onRequest(route));
+    const isWanted = (route) => field in route.request().postDataJSON();
+    await page.route(/\/(control|client)$/, (route) => (isWanted(route) ? onRequest(route) : route.fallback()));
     await press(button);
     return held;
   };
-  const [isolate, send] = [await hold("Isolate", "control"), await hold("Send", "command")];
-  const [isolated, sent] = [await isolate.fetch(), send.fetch()];
-  await isolate.fulfill({ response: isolated });
-  await send.fulfill({ response: await sent });
+  const routes = [await hold("Isolate", "action"), await hold("Send", "send")];
+  const responses = [await routes[0].fetch(), await routes[1].fetch()];
+  await Promise.all(routes.map((route, index) => route.fulfill({ response: responses[index] })));
   await page.unrouteAll();
 }
 
 async function commandsAndRepliesStayText() {
   await page.goto(dev.url);
   await see("#banner h2", "Healthy");
-  await page.getByLabel("Command", { exact: true }).fill('ECHO "<img src=x>"');
-  await press("Send");
-  await see("#reply", "+<img src=x>");
+  await send('ECHO "<img src=x>"', "+<img src=x>");
   assert.equal(await page.locator("#reply img").count(), 0);
 }
 
-async function aLateReplyDoesNotReplaceANewerOne() {
-  const line = page.getByLabel("Command", { exact: true });
-  let onRequest;
-  const held = new Promise((resolve) => (onRequest = resolve));
-  await page.route("**/command", (route) => onRequest(route), { times: 1 });
-  await line.fill("ECHO older");
-  await press("Send");
-  const older = await held;
-  await line.fill("ECHO newer");
-  await press("Send");
-  await see("#reply", "+newer");
-  await older.fulfill({ response: await older.fetch() });
-  await (await older.request().response()).finished();
-  await page.evaluate(() => fetch("."));
-  assert.match(await page.locator("#reply").innerText(), /\+newer/);
+async function theBoxKeepsItsConnectionAndDoesNotOutliveATransaction() {
+  const node = await leader();
+  await page.getByLabel("Node to control").selectOption(node);
+  await send("MULTI", "+OK");
+  await send("SET tx 1", "+QUEUED");
+  await send("DISCARD", "+OK");
+  await send("SELECT 2", "+OK");
+  await send("SET x 1", "+OK");
+  await send("MULTI", "+OK");
+  await command(node, "CLIENT KILL TYPE normal");
+  await see("#reply", `(lost the connection to node ${node}`);
+  await send("SET tx 2", "(not sent: SELECT and MULTI ended");
+  await send("EXISTS tx x", ":0");
+}
+
+async function repliesKeepTheirOrderBehindABlockedCommand() {
+  await send("BLPOP jobs 0", "…");
+  await send("ECHO newer", "…");
+  await command(await leader(), "RPUSH jobs older");
+  await see("#reply", /\+older\s\+newer$/);
+}
+
+async function slowMotionShowsEachStepOfAWrite() {
+  await press("Slow motion");
+  await see('#slow[aria-pressed="true"]');
+  const stages = [
+    see(".packet.client", "INCR watched"),
+    see(".packet.append", /^entry \d+$/),
+    see("#steps [aria-current]", "Stored on 1 of 5 nodes"),
+    see(".packet.append.response", "stored"),
+    see("#steps [aria-current]", "Awaits confirmation"),
+    see(".packet.client.response", /^:\d+/),
+  ];
+  // Each stage lasts under a second, so a slow machine may need several writes to see them all.
+  let isWatching = true;
+  const writes = async () => {
+    for (let count = 1; isWatching; count++) await send("INCR watched", `:${count}`);
+  };
+  await Promise.all([Promise.all(stages).finally(() => (isWatching = false)), writes()]);
+  await see("#steps .good", "Applied on 5 of 5");
+  await press("Slow motion");
+  await see('#slow[aria-pressed="false"]');
 }
 
 async function entriesShowTheirCommandsButNoPassword() {
@@ -133,7 +177,7 @@ async function theTimelineStepsBack() {
   await see(".node.stopped");
   await page.keyboard.press("ArrowLeft");
   await see("#events .elected + [aria-current]");
-  await page.keyboard.press("Escape");
+  await page.getByLabel("Key prefix").press("Escape");
   await see("#banner h2", "Healthy");
 }
 
@@ -169,6 +213,8 @@ async function anIsolatedLeadersEntryIsReplaced(retries = 2) {
     return anIsolatedLeadersEntryIsReplaced(retries - 1);
   }
   assert.ok(Number(replacement) > Number(term), `term ${replacement} replaces term ${term}`);
+  await see("#entry-note", `replaced the entry of term ${term}`);
+  await page.locator("#entry-commands", { hasNotText: "INCR secret" }).waitFor();
   await see("#events .truncated", new RegExp(`replaced uncommitted entr(y|ies) ${index} `));
   await see("#banner h2", "Healthy");
   assert.equal(await page.locator(".packet").count(), 0, "nothing moves with reduced motion");
@@ -219,13 +265,35 @@ async function lostUpdatesAreMarkedStale() {
   await see("#banner h2", "Stale data");
 }
 
-async function leaseReadsShowTheirOutcomes() {
+async function aNodeWithoutAQuorumSaysWhatItDoesNotKnow() {
+  await leavePage();
+  const small = await startDev(binary, "--base-port", port);
+  try {
+    await page.setViewportSize({ width: 1280, height: 720 });
+    await page.goto(small.url);
+    await see("#steps", "Stored on 3 of 3");
+    await page.getByLabel("Node to control").selectOption("1");
+    await page.getByRole("button", { name: "Kill" }).dblclick();
+    await see("#reply", "kill node 1: ok");
+    await control("2", "Kill");
+    await see('.node[data-node="3"] .role', /^no quorum$/);
+    await control("3", "Restart");
+    await see("#problems", "node 3 waits for a leader before it applies its log");
+    await see("#keys-note", "waits for a leader");
+    await see("#members tbody tr:nth-child(3)", "unknown");
+    await see('.log[data-node="3"] .stored');
+    assert.equal(await page.locator('.log[data-node="3"] .uncommitted').count(), 0);
+    await see("#events", "node 3");
+  } finally {
+    await small.stop();
+  }
+}
+
+async function anotherClusterReplacesTheEventsAndShowsItsLeaseReads() {
   const single = await startDev(binary, "--read-mode", "lease", "--nodes", "1", "--base-port", port);
   try {
-    await page.goto(single.url);
-    await see("#resources .gauge");
-    await page.getByLabel("Command", { exact: true }).fill("GET counter");
-    await press("Send");
+    await page.locator("#events", { hasText: "node 1 elected", hasNotText: "node 3" }).waitFor();
+    await send("GET counter", "_");
     await see("#resources .commands", /^local \d+%/);
   } finally {
     await single.stop();
@@ -233,6 +301,7 @@ async function leaseReadsShowTheirOutcomes() {
 }
 
 async function shardsComeFirstAndAreLinked() {
+  await leavePage();
   const sharded = await startDev(binary, "--shards", "3", "--nodes", "1", "--base-port", port);
   try {
     await page.goto(sharded.url);
@@ -255,9 +324,11 @@ async function shardsComeFirstAndAreLinked() {
 }
 
 async function proxiesAreListed() {
+  await leavePage();
   const proxied = await startDev(binary, "--base-port", port, "--proxy", "0");
   try {
     for (const url of [proxied.url, proxied.urlOf(2)]) {
+      await leavePage();
       await page.goto(url);
       await see("#proxying:not([hidden]) td", "nodes 1, 2 and 3");
       assert.match(await page.locator("#proxies td").first().innerText(), /^[0-9a-f]{8}$/);
@@ -267,10 +338,34 @@ async function proxiesAreListed() {
   }
 }
 
+async function aSecuredClusterShowsItsHealthAndFitsALaptop() {
+  await leavePage();
+  const secured = await startSecured(binary, Number(port));
+  try {
+    await secured.cli("SET", "secret", "1");
+    await page.goto(secured.url);
+    await see("#banner dd", "3 of 3");
+    await see("#resources tbody tr:nth-child(3)", /\d+ days left/);
+    await see("#resources .commands", "/s");
+    assert.doesNotMatch(await page.content(), /secret/);
+    for (const control of ["#controls", "#slow"]) assert.ok(await page.locator(control).isHidden(), control);
+    const excess = await page.locator("#usage .scroll").evaluate((box) => box.scrollWidth - box.clientWidth);
+    assert.equal(excess, 0, "the table of resources fits");
+    for (const id of [2, 3]) secured.kill(id);
+    await see("#banner h2", "No quorum");
+    await see('.node[data-node="1"] .role', /^no quorum$/);
+  } finally {
+    await secured.stop();
+  }
+}
+
 try {
+  await page.addInitScript(watchBanner);
   for (const step of [
     commandsAndRepliesStayText,
-    aLateReplyDoesNotReplaceANewerOne,
+    theBoxKeepsItsConnectionAndDoesNotOutliveATransaction,
+    repliesKeepTheirOrderBehindABlockedCommand,
+    slowMotionShowsEachStepOfAWrite,
     entriesShowTheirCommandsButNoPassword,
     keysAreBrowsedWithTheirTtlsAndLeases,
     everyMemberShowsItsResources,
@@ -281,9 +376,11 @@ try {
     aFollowerShowsTheClusterWithoutControls,
     aRemovedNodeDoesNotJudgeTheCluster,
     lostUpdatesAreMarkedStale,
-    leaseReadsShowTheirOutcomes,
+    aNodeWithoutAQuorumSaysWhatItDoesNotKnow,
+    anotherClusterReplacesTheEventsAndShowsItsLeaseReads,
     shardsComeFirstAndAreLinked,
     proxiesAreListed,
+    aSecuredClusterShowsItsHealthAndFitsALaptop,
   ]) {
     console.log(step.name);
     await step();

@@ -17,6 +17,7 @@ macro_rules! embed {
 const ASSETS: &[(&str, &str)] = embed![
     "banner.js",
     "charts.js",
+    "client.js",
     "connection.js",
     "controls.js",
     "dom.js",
@@ -36,6 +37,7 @@ const ASSETS: &[(&str, &str)] = embed![
     "requests.js",
     "resources.js",
     "shards.js",
+    "steps.js",
     "theme.css",
     "timeline.js",
     "topology.js",

@@ -15,11 +15,12 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::control::{Command, Control};
+use super::clients::{ClientRequest, Clients};
+use super::control::Control;
 use super::nodes::{Condition, Plan};
 use super::watch;
 use crate::admin::console::{Hosts, Source, Viewers, asset, check_origin, read_json};
-use crate::admin::reply::{Reply, json, method_not_allowed, plain};
+use crate::admin::reply::{Reply, json, method_not_allowed, plain, reply};
 use crate::admin::{Options, Routes, serve_routes};
 use crate::node::{Browse, ClusterView, Cursors};
 
@@ -33,6 +34,7 @@ struct Console {
     plans: Vec<Plan>,
     calls: mpsc::Sender<Call>,
     viewers: Viewers,
+    clients: Clients,
     hosts: Hosts,
 }
 
@@ -65,6 +67,7 @@ pub(super) async fn start(plans: &[Plan], calls: mpsc::Sender<Call>) -> io::Resu
         plans: plans.to_vec(),
         calls,
         viewers: Viewers::new(options.connections_max),
+        clients: Clients::default(),
         hosts: if host.is_loopback() {
             Hosts::Loopback
         } else {
@@ -82,12 +85,15 @@ impl Routes for Console {
         }
         match (request.method(), request.uri().path()) {
             (&Method::POST, "/control") => outcome(self.control(request).await),
-            (&Method::POST, "/command") => outcome(self.command(request).await),
+            (&Method::POST, "/client") => match self.client(request, &closing).await {
+                Ok(body) => reply(StatusCode::OK, "application/octet-stream", body),
+                Err(error) => outcome(Err(error)),
+            },
             (&Method::POST, "/browse") => match self.browse(request).await {
                 Ok(body) => json(Ok(body.into())),
                 failure => outcome(failure),
             },
-            (_, "/control" | "/command" | "/browse") => method_not_allowed("POST"),
+            (_, "/control" | "/client" | "/browse") => method_not_allowed("POST"),
             (&Method::GET | &Method::HEAD, path) => match path {
                 "/events" => self.viewers.stream(Arc::clone(&self), request.headers(), closing),
                 "/cluster" => json(self.view(None).await.map_err(|error| error.to_string())),
@@ -137,9 +143,20 @@ impl Console {
         Ok("ok".into())
     }
 
-    async fn command(&self, request: Request<Incoming>) -> anyhow::Result<String> {
-        let command: Command = read_json(request).await.map_err(Error::msg)?;
-        command.send(self.plan(command.node)?.client).await
+    async fn client(
+        &self,
+        request: Request<Incoming>,
+        closing: &CancellationToken,
+    ) -> anyhow::Result<Vec<u8>> {
+        match read_json(request).await.map_err(Error::msg)? {
+            ClientRequest::Open { node } => {
+                return Ok(self.clients.open(self.plan(node)?.client).await?.into());
+            }
+            ClientRequest::Receive { id } => return self.clients.receive(&id, closing).await,
+            ClientRequest::Send { id, line } => self.clients.send(&id, &line).await?,
+            ClientRequest::Close { id } => self.clients.close(&id),
+        }
+        Ok(Vec::new())
     }
 
     async fn browse(&self, request: Request<Incoming>) -> anyhow::Result<String> {

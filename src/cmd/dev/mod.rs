@@ -4,6 +4,7 @@
 //! kernel kills them when this process exits, so none is left behind even if it is killed. A node that dies is
 //! reported, and the console can restart it.
 
+mod clients;
 mod console;
 mod control;
 mod directory;

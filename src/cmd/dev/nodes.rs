@@ -70,6 +70,7 @@ pub(super) struct Condition {
     pub paused: bool,
     isolated: bool,
     delayed: bool,
+    slowed: bool,
 }
 
 /// How a node exited, with a description for the user.
@@ -113,6 +114,7 @@ impl Nodes {
                 paused: running && node.is_paused,
                 isolated: self.faults.isolated.contains(&id),
                 delayed: self.faults.delayed.contains(&id),
+                slowed: self.faults.slowed.contains(&id),
             }
         };
         self.nodes.iter().map(condition).collect()
@@ -122,7 +124,9 @@ impl Nodes {
         let id = u64::from(control.node);
         let node = self.nodes.iter_mut().find(|node| node.plan.id == control.node);
         let node = node.with_context(|| format!("there is no node {id}"))?;
+        let plan = node.plan;
         match control.action {
+            Action::Kill if node.is_stopped() => {}
             Action::Kill => node.signal(Signal::KILL)?,
             Action::Pause => node.signal(Signal::STOP)?,
             Action::Resume => node.signal(Signal::CONT)?,
@@ -133,6 +137,8 @@ impl Nodes {
                 self.faults.isolated.remove(&id);
                 self.faults.delayed.remove(&id);
             }
+            Action::SlowDown => self.set_slow_motion(&plan, true),
+            Action::SpeedUp => self.set_slow_motion(&plan, false),
         }
         let line = serde_json::to_string(&self.faults)? + "\n";
         let awake = self.nodes.iter().filter(|node| !node.is_paused);
@@ -141,6 +147,21 @@ impl Nodes {
             pipe.write_all(line.as_bytes()).ok();
         }
         Ok(())
+    }
+
+    /// It outlasts the page and slows every client, so the terminal reports it too.
+    fn set_slow_motion(&mut self, plan: &Plan, is_on: bool) {
+        for node in self.nodes.iter().filter(|node| node.plan.slots == plan.slots) {
+            match is_on {
+                true => self.faults.slowed.insert(node.plan.id.into()),
+                false => self.faults.slowed.remove(&node.plan.id.into()),
+            };
+        }
+        let state = if is_on { "on" } else { "off" };
+        say(format_args!(
+            "the console{} turned slow motion {state}",
+            plan.of_shard()
+        ));
     }
 
     /// The number of running nodes.
@@ -248,6 +269,11 @@ impl fmt::Display for Nodes {
 }
 
 impl Node {
+    /// Whether it runs neither under `dev` nor separately.
+    fn is_stopped(&self) -> bool {
+        self.process.is_none() && !is_in_use(&self.config.with_file_name("data"))
+    }
+
     fn signal(&mut self, signal: Signal) -> anyhow::Result<()> {
         let process = self.process.as_ref();
         let process =
@@ -265,7 +291,7 @@ impl Node {
             process.wait()?;
         }
         ensure!(
-            !is_in_use(&self.config.with_file_name("data")),
+            self.is_stopped(),
             "node {id} was started separately; stop it first"
         );
         let process = spawn(program, &self.config, &self.log)?;

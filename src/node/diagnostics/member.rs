@@ -18,6 +18,8 @@ const REQUESTS_MAX: usize = 8;
 pub(crate) struct MemberView {
     pub id: u64,
     pub cluster: String,
+    /// In hexadecimal; `None` until the member knows it.
+    cluster_id: Option<String>,
     /// Unix time on this member.
     pub at_ms: u64,
     pub role: String,
@@ -29,6 +31,10 @@ pub(crate) struct MemberView {
     election_timeout_ms: u64,
     pub commit: u64,
     pub applied: u64,
+    /// Whether it has yet to learn which entries of the log that it started with are committed. Its commit index and
+    /// its data are then older than what it has stored.
+    #[serde(default)]
+    pub(super) awaits_leader: bool,
     durable: u64,
     last_index: u64,
     snapshot_index: u64,
@@ -42,6 +48,10 @@ pub(crate) struct MemberView {
     pub(crate) deletion: Option<String>,
     pub resources: Resources,
     pub protection: Protection,
+    /// `None` from 0.1.7.
+    pub feature_level: Option<u32>,
+    /// Its `cluster.max_feature_level`.
+    pub max_feature_level: Option<u32>,
     /// The latest membership, including this member.
     pub peers: Vec<PeerView>,
     pub history: History,
@@ -111,6 +121,7 @@ impl MemberView {
         MemberView {
             id: status.node.0,
             cluster: status.cluster,
+            cluster_id: status.cluster_id.map(hex::encode),
             at_ms: cx.now.wall_ms,
             role: status.role.as_str().into(),
             term: status.term.0,
@@ -120,6 +131,7 @@ impl MemberView {
             election_timeout_ms: raft.election_timeout_ms(),
             commit: status.commit.0,
             applied: status.applied.0,
+            awaits_leader: false,
             durable: raft.status().log_durable.0,
             last_index,
             snapshot_index: status.snapshot_index.0,
@@ -132,6 +144,8 @@ impl MemberView {
             deletion: None,
             resources,
             protection: protection(cx),
+            feature_level: Some(cx.store.level().0),
+            max_feature_level: cx.options.max_feature_level,
             peers: status.members.into_iter().map(peer).collect(),
             history,
             shards: Vec::new(),

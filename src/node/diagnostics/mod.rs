@@ -20,7 +20,7 @@ use crate::kv::Reply;
 use crate::node::api::{Cursor, Inspection, Resources, Stages, Status};
 use crate::node::cluster::HostCheck;
 use crate::node::context::{Context, Host, Local};
-use crate::raft::NodeId;
+use crate::raft::{Index, NodeId};
 use crate::storage::Deletions;
 pub(crate) use census::CENSUS_TIMEOUT_MS;
 use census::Censuses;
@@ -45,6 +45,8 @@ type Facts = (Status, Resources);
 #[derive(Debug)]
 pub(super) struct Diagnostics {
     started_ms: u64,
+    /// The commit index at the start, if the log had later entries.
+    unconfirmed_after: Option<Index>,
     recorder: Recorder,
     sampler: Sampler,
     trace: Trace,
@@ -57,8 +59,10 @@ pub(super) struct Diagnostics {
 
 impl Diagnostics {
     pub(crate) fn new(cx: &Context) -> Diagnostics {
+        let commit = cx.raft.commit_index();
         Diagnostics {
             started_ms: cx.now.wall_ms,
+            unconfirmed_after: (commit < cx.raft.log().last().index).then_some(commit),
             recorder: Recorder::new(cx),
             sampler: Sampler::default(),
             trace: Trace::default(),
@@ -174,6 +178,7 @@ impl Diagnostics {
         self.links.review_if_due(cx, &mut self.recorder);
         self.host_check.measure(&mut resources);
         let mut view = MemberView::new(cx, status, resources, &self.links, self.history(cursor));
+        view.awaits_leader = self.unconfirmed_after == Some(cx.raft.commit_index());
         view.shards = self.host_check.directory.map().views();
         view.deletion = self
             .deletions

@@ -11,11 +11,14 @@ use tokio::sync::watch;
 
 use crate::base::rng::Rng;
 use crate::node::context::Context;
-use crate::raft::{NodeId, Ticks};
+use crate::raft::{Message, NodeId, Ticks};
 use crate::transport::Event;
 
-/// Further responses pass without delay.
+/// Further messages pass without delay.
 const HELD_MAX: usize = 4096;
+/// The delay of each direction in slow motion. A round trip must stay below half of the default request timeout, or the
+/// nodes would count as behind.
+const SLOW_MOTION_MS: u64 = 800;
 
 /// The faults of a whole cluster, by node id. Each line of JSON replaces the previous one.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -24,6 +27,9 @@ pub(crate) struct Faults {
     pub(crate) isolated: BTreeSet<u64>,
     /// Raft responses from and to these nodes are delayed at random, which reorders them.
     pub(crate) delayed: BTreeSet<u64>,
+    /// These nodes receive AppendEntries and its responses late, but in order. Heartbeats and votes keep their speed,
+    /// so the leader stays.
+    pub(crate) slowed: BTreeSet<u64>,
 }
 
 pub(super) struct FaultInjector {
@@ -32,7 +38,7 @@ pub(super) struct FaultInjector {
     /// Half of the election timeout, so that delays alone do not depose a leader.
     delay_max_ms: u64,
     rng: Rng,
-    /// Delayed responses by due time and order of arrival.
+    /// Delayed messages by due time and order of arrival.
     held: BTreeMap<(Ticks, u64), Event>,
     arrivals: u64,
 }
@@ -82,19 +88,32 @@ impl FaultInjector {
         let (faults, own) = (self.faults.borrow(), self.own);
         let affects = |nodes: &BTreeSet<u64>, peer: NodeId| nodes.contains(&peer.0) || nodes.contains(&own.0);
         events.retain(|event| !sender(event).is_some_and(|peer| affects(&faults.isolated, peer)));
-        let is_delayed = |event: &mut Event| {
+        let is_delayed = |event: &Event| {
             matches!(event, Event::Raft(envelope)
                 if !envelope.message.is_request() && affects(&faults.delayed, envelope.from))
         };
-        for event in events.extract_if(.., is_delayed).take(HELD_MAX - self.held.len()) {
+        let is_slowed = |event: &Event| faults.slowed.contains(&own.0) && is_replication(event);
+        let is_held = |event: &mut Event| is_delayed(event) || is_slowed(event);
+        for event in events.extract_if(.., is_held).take(HELD_MAX - self.held.len()) {
             self.arrivals += 1;
-            let due = now.after(self.rng.below(self.delay_max_ms + 1));
-            self.held.insert((due, self.arrivals), event);
+            let fixed_ms = if is_slowed(&event) { SLOW_MOTION_MS } else { 0 };
+            let random_ms = if is_delayed(&event) {
+                self.rng.below(self.delay_max_ms + 1)
+            } else {
+                0
+            };
+            self.held
+                .insert((now.after(fixed_ms + random_ms), self.arrivals), event);
         }
         while let Some(entry) = self.held.first_entry().filter(|entry| entry.key().0 <= now) {
             events.push(entry.remove());
         }
     }
+}
+
+fn is_replication(event: &Event) -> bool {
+    matches!(event, Event::Raft(envelope)
+        if matches!(envelope.message, Message::AppendEntries(_) | Message::AppendEntriesResponse(_)))
 }
 
 /// The sender of a message. Connection events and the results of calls have none, because they must not be lost.
@@ -111,7 +130,7 @@ fn sender(event: &Event) -> Option<NodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Envelope, Message, Term, VoteResponse};
+    use crate::raft::{Envelope, Term, VoteResponse};
 
     fn response(from: u64) -> Event {
         let message = Message::PreVoteResponse(VoteResponse {
@@ -132,6 +151,7 @@ mod tests {
         let faults = Faults {
             isolated: [2].into(),
             delayed: (4..12).collect(),
+            slowed: [1].into(),
         };
         let mut injector = FaultInjector::new(watch::channel(faults).1, NodeId(1), 100_000);
         let mut pass = |now, mut events| {

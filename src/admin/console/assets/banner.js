@@ -27,7 +27,8 @@ function verdictOf(frame) {
   }
   const leader = leaderOf(frame);
   if (frame.health === "leaderless" || (leader && !isAvailable(leader))) {
-    return { tone: "bad", title: "No leader", text: "A quorum is connected. Requests wait for an election." };
+    const former = leader ? `Node ${leader.id} has led term ${frame.term}, but can no longer serve. ` : "";
+    return { tone: "bad", title: "No leader", text: `${former}A quorum is connected. Requests wait for an election.` };
   }
   const lost = frame.members.filter(
     (member) => isDown(member) || (leader && ["down", "silent"].includes(linkBetween(leader, member).state)),
@@ -94,6 +95,19 @@ function problemsOf(frame) {
 }
 
 /**
+ * Explains why a node that has just started shows less than it has stored.
+ * @param {Frame} frame
+ */
+function waitingOf({ members }) {
+  const ids = members.filter(({ view }) => view?.awaits_leader).map(({ id }) => id);
+  if (ids.length === 0) return undefined;
+  const [waits, applies] = ids.length === 1 ? ["waits", "it applies its log"] : ["wait", "they apply their logs"];
+  const what = html("b", {}, `${nodes(ids)} ${waits} for a leader before ${applies}`);
+  const why = ": after a restart, only a leader can tell which entries are committed";
+  return html("li", {}, html("span", {}, what, why));
+}
+
+/**
  * @param {Verdict} verdict
  * @param {import("./dom.js").Child[]} details
  */
@@ -111,16 +125,18 @@ function show({ tone, title, text }, ...details) {
  */
 export function renderBanner(frame, events) {
   const election = events.findLast(({ kind, term }) => kind === "elected" && term === frame.term);
-  const commits = frame.members.flatMap(({ view }) => view?.commit ?? []);
+  const views = frame.members.flatMap(({ view }) => view ?? []);
+  const commits = views.filter((view) => !view.awaits_leader).map(({ commit }) => commit);
+  const verdict = verdictOf(frame);
   const figures = Object.entries({
-    Leader: frame.leader ? `node ${frame.leader}` : "none",
-    Term: commits.length > 0 ? frame.term : "–",
+    Leader: frame.leader && verdict.tone !== "bad" ? `node ${frame.leader}` : "none",
+    Term: views.length > 0 ? frame.term : "–",
     Commit: commits.length > 0 ? integer(Math.max(...commits)) : "–",
     Available: `${frame.members.filter(isAvailable).length} of ${frame.members.length}`,
   });
-  const problems = problemsOf(frame);
+  const problems = [waitingOf(frame) ?? [], problemsOf(frame)].flat();
   show(
-    verdictOf(frame),
+    verdict,
     html("dl", {}, ...figures.map(([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value)))),
     html("ul", { id: "problems", hidden: problems.length === 0 && "", tabindex: 0 }, ...problems),
     protectionOf(frame),

@@ -1,14 +1,12 @@
 // The selected node, and the controls that `raftline dev` offers for it.
 
+import { Client } from "./client.js";
 import { find, html, onClick, patch } from "./dom.js";
-import { ownShardOf } from "./model.js";
+import { isSlowed, ownShardOf } from "./model.js";
 import { post } from "./requests.js";
 import { counterOf } from "./shards.js";
 
-/** A browser opens six connections to a host. The stream and the buttons need one each. */
-const COMMANDS_MAX = 4;
-/** Long enough for each command to get an AppendEntries of its own. */
-const BURST_GAP_MS = 60;
+const BURST_COMMANDS = 4;
 
 /** @param {Condition} condition */
 function drawActions({ running, paused, isolated, delayed }) {
@@ -30,14 +28,23 @@ function drawActions({ running, paused, isolated, delayed }) {
 export class Controls {
   /** @type {number | null} */
   selected = null;
-  #pending = 0;
+  client;
+  /** The outcome of the latest action, until the user makes another request. */
+  #outcome = "";
   #requests = 0;
   #target = find("target", HTMLSelectElement);
   #actions = find("actions", HTMLElement);
+  #slow = find("slow", HTMLElement);
   #reply = find("reply", HTMLElement);
+  #onChange;
 
-  /** @param {() => void} onChange */
-  constructor(onChange) {
+  /**
+   * @param {() => void} onChange
+   * @param {import("./client.js").Carrier} carry
+   */
+  constructor(onChange, carry) {
+    this.#onChange = onChange;
+    this.client = new Client(onChange, carry);
     /** @param {string} id */
     const select = (id) => {
       this.selected = Number(id);
@@ -45,18 +52,25 @@ export class Controls {
     };
     this.#target.onchange = () => select(this.#target.value);
     onClick(find("nodes", SVGElement), "data-node", select);
-    onClick(this.#actions, "data-action", async (action) => {
+    onClick(this.#actions, "data-action", (action, event) => {
+      if (isRepeated(event)) return;
       select(this.#target.value);
-      const node = this.selected;
-      const show = this.#takeDisplay();
-      show(`${action} node ${node}: ${(await post("control", { node, action })).text}`);
+      this.#act(action, `${action} node ${this.selected}`);
     });
+    this.#slow.onclick = (event) => {
+      if (isRepeated(event)) return;
+      if (this.#slow.ariaPressed === "true") this.#act("speed_up", "slow motion off");
+      else this.#act("slow_down", "slow motion on", "now send a write, and follow its steps under the logs");
+    };
     find("command", HTMLFormElement).onsubmit = (event) => {
       event.preventDefault();
-      const [node, line] = [Number(this.#target.value), find("line", HTMLInputElement).value];
-      const count = event.submitter?.id === "burst" ? COMMANDS_MAX : 1;
-      const show = this.#takeDisplay();
-      for (let n = 0; n < count; n++) setTimeout(() => this.#send(node, line, show), n * BURST_GAP_MS);
+      this.#begin();
+      const count = event.submitter?.id === "burst" ? BURST_COMMANDS : 1;
+      this.client.send(Number(this.#target.value), find("line", HTMLInputElement).value, count);
+    };
+    find("disconnect", HTMLElement).onclick = () => {
+      this.#begin();
+      this.client.disconnect();
     };
   }
 
@@ -64,7 +78,7 @@ export class Controls {
   render(frame) {
     const { dev = [], leader } = frame;
     const condition = dev.find(({ id }) => id === (this.selected ?? leader)) ?? dev[0];
-    find("controls", HTMLElement).hidden = !condition;
+    find("controls", HTMLElement).hidden = this.#slow.hidden = !condition;
     if (!condition) return;
     const shard = ownShardOf(frame);
     // The default leaves a command that the user has typed as it is.
@@ -72,29 +86,38 @@ export class Controls {
     patch(this.#target, ...dev.map(({ id }) => html("option", { value: id }, `node ${id}`)));
     if (this.#target.value !== String(condition.id)) this.#target.value = String(condition.id);
     patch(this.#actions, ...drawActions(condition));
+    this.#slow.ariaPressed = String(isSlowed(frame));
+    this.#slow.classList.toggle("primary", isSlowed(frame));
+    const { lines, isWaiting, connection } = this.client;
+    find("disconnect", HTMLElement).ariaDisabled = String(!connection);
+    const text = [...lines, isWaiting && "…", this.#outcome].filter(Boolean).join("\n");
+    if (text === this.#reply.textContent) return;
+    patch(this.#reply, text);
+    this.#reply.scrollTop = this.#reply.scrollHeight;
   }
 
   /**
-   * @param {number} node
-   * @param {string} line
-   * @param {(text: string) => void} show
+   * @param {string} action
+   * @param {string} label
+   * @param {string} [success]
    */
-  async #send(node, line, show) {
-    if (this.#pending >= COMMANDS_MAX) return show(`not sent: ${COMMANDS_MAX} commands are pending`);
-    this.#pending++;
-    show(`node ${node}> ${line}\n…`);
-    show(`node ${node}> ${line}\n${(await post("command", { node, line })).text}`);
-    this.#pending--;
+  async #act(action, label, success = "ok") {
+    const request = this.#begin();
+    this.client.clear();
+    const { ok, text } = await post("control", { node: Number(this.#target.value), action });
+    if (request === this.#requests) this.#outcome = `${label}: ${ok ? success : text}`;
+    this.#onChange();
   }
 
-  /**
-   * Returns a function that shows a request's outcome, until the user makes another request.
-   * @returns {(text: string) => void}
-   */
-  #takeDisplay() {
-    const request = ++this.#requests;
-    return (text) => {
-      if (request === this.#requests) patch(this.#reply, text);
-    };
+  /** Returns the number of a new request. */
+  #begin() {
+    this.#outcome = "";
+    return ++this.#requests;
   }
 }
+
+/**
+ * Whether this is the second click of a double-click, which could undo the first.
+ * @param {Event} event
+ */
+const isRepeated = (event) => event instanceof MouseEvent && event.detail > 1;

@@ -79,11 +79,12 @@ export function patch(parent, ...children) {
  * Handles clicks on the descendants that have an attribute, whose value the handler receives.
  * @param {Element} parent
  * @param {string} attribute
- * @param {(value: string) => void} handler
+ * @param {(value: string, event: Event) => void} handler
  */
 export function onClick(parent, attribute, handler) {
-  parent.addEventListener("click", ({ target }) => {
+  parent.addEventListener("click", (event) => {
+    const { target } = event;
     const value = target instanceof Element && target.closest(`[${attribute}]`)?.getAttribute(attribute);
-    if (value) handler(value);
+    if (value) handler(value, event);
   });
 }

@@ -2,10 +2,10 @@
 
 import { find, html, onClick, patch } from "./dom.js";
 import { integer, termClass } from "./format.js";
-import { leaderOf } from "./model.js";
+import { leaderOf, termAt } from "./model.js";
 import { Browser } from "./requests.js";
 
-/** An entry never changes, but a request for it may fail. */
+/** For a request that has failed, or an entry that may have left the log unseen. */
 const RETRY_MS = 2000;
 
 /**
@@ -14,8 +14,8 @@ const RETRY_MS = 2000;
  * @returns {EntryId | undefined}
  */
 function entryOf(member, index = member?.view?.last_index ?? 0) {
-  if (!member?.view || index > member.view.last_index) return undefined;
-  const term = member.view.tail.at(index - member.view.last_index - 1);
+  if (!member?.view) return undefined;
+  const term = termAt(member.view, index);
   return term === undefined ? undefined : { node: member.id, index, term };
 }
 
@@ -26,7 +26,7 @@ export class Entry {
   #shown;
   /** @type {Member[]} */
   #members = [];
-  #maxAgeMs = RETRY_MS;
+  #hasFailed = false;
   #browser = new Browser();
 
   /** @param {() => void} onChange */
@@ -55,13 +55,19 @@ export class Entry {
   render(frame) {
     this.#members = frame.members;
     const newest = entryOf(leaderOf(frame)) ?? entryOf(frame.members.find(({ view }) => view));
-    this.#shown = frame.dev && (this.#chosen ?? newest);
+    const chosen = this.#chosen;
+    const holder = frame.members.find(({ id }) => id === chosen?.node);
+    const current = chosen ? entryOf(holder, chosen.index) : newest;
+    this.#shown = frame.dev && (current ?? chosen);
     find("entry", HTMLElement).hidden = !this.#shown;
     find("newest-entry", HTMLElement).ariaDisabled = String(!this.#chosen);
     if (!this.#shown) return undefined;
     const { node, index, term } = this.#shown;
+    const isReplaced = chosen && chosen.term !== term;
+    patch(find("entry-note", HTMLElement), isReplaced && `replaced the entry of term ${chosen.term}`);
     const body = { node, request: { entry: { index, term } } };
-    this.#browser.read(body, this.#maxAgeMs, (response) => this.#show({ node, index, term }, response));
+    const maxAgeMs = this.#hasFailed || (holder?.view && !current) ? RETRY_MS : Infinity;
+    this.#browser.read(body, maxAgeMs, (response) => this.#show({ node, index, term }, response));
     return this.#shown;
   }
 
@@ -70,7 +76,7 @@ export class Entry {
    * @param {{ ok: boolean, text: string }} response
    */
   #show({ node, index, term }, { ok, text }) {
-    this.#maxAgeMs = ok ? Infinity : RETRY_MS;
+    this.#hasFailed = !ok;
     const chip = html("span", `chip ${termClass(term)}`, `term ${term}`);
     patch(find("entry-id", HTMLElement), html("b", {}, `Entry ${integer(index)}`), ` on node ${node} `, chip);
     /** @type {string[]} */

@@ -65,8 +65,11 @@ export class Keys {
     if (!dev) return;
     const ids = members.filter(({ view }) => view).map(({ id }) => id);
     this.#node = [selected, leader, ...ids].find((id) => id && ids.includes(id)) ?? 0;
-    if (this.#node) this.#read(REFRESH_MS);
-    else this.#show(undefined, "No node responds.");
+    const isWaiting = members.some(({ id, view }) => id === this.#node && view?.awaits_leader);
+    if (this.#node && !isWaiting) return this.#read(REFRESH_MS);
+    const reason = `Node ${this.#node} waits for a leader before it applies its log, so it cannot show its keys yet.`;
+    this.#show(undefined, isWaiting ? reason : "No node responds.");
+    this.#node = 0;
   }
 
   /** @param {number[][]} starts */
@@ -79,6 +82,7 @@ export class Keys {
   #read(maxAgeMs) {
     const [db, prefix] = [Number(this.#database.value), bytesOf(this.#prefix.value)];
     const [node, starts] = [this.#node, this.#starts];
+    if (!node) return;
     const keys = { db, prefix, from: starts.at(-1) ?? [] };
     this.#browser.read({ node, request: { keys } }, maxAgeMs, ({ ok, text }) => {
       // Each change of the page or the filter replaces the array.
@@ -100,6 +104,7 @@ export class Keys {
     const absence = this.#prefix.value ? "No key starts with this prefix." : "No keys. Try SET greeting hello.";
     const note = this.#starts.length > 0 || this.#next ? "The keys of this page are gone." : absence;
     patch(find("keys-note", HTMLElement), keys.length === 0 && (page ? note : failure));
+    this.#database.hidden = !page;
     if (page) this.#showDatabases(page.databases);
   }
 

@@ -2,7 +2,7 @@
 
 import { find, html, patch } from "./dom.js";
 import { age, integer, requestId, termClass } from "./format.js";
-import { isAvailable, isDown, leaderOf, peerOf, stateOf } from "./model.js";
+import { isAvailable, isDown, isSlowed, leaderOf, peerOf, stateOf, termAt } from "./model.js";
 
 const CELL_PX = 27;
 const LABEL_PX = 92;
@@ -33,10 +33,10 @@ const range = (first, length) => Array.from({ length }, (_, offset) => first + o
 function drawCell(index, { node, view, progress, shown }) {
   const marker = index === progress?.match_index ? "match" : index === progress?.next_index ? "next" : "";
   if (!view || index > view.last_index) return html("span", `cell ${marker}`);
-  const term = view.tail.at(index - view.last_index - 1);
+  const term = termAt(view, index);
   if (term === undefined) return html("span", { class: `cell compacted ${marker}`, title: "in a snapshot" });
-  const state = index <= view.commit ? "committed" : "uncommitted";
-  const title = `index ${index}, term ${term}, ${state}`;
+  const state = index <= view.commit ? "committed" : view.awaits_leader ? "stored" : "uncommitted";
+  const title = `index ${index}, term ${term}, ${state}${state === "stored" ? "; it may be committed" : ""}`;
   const attributes = {
     class: `cell ${state} ${termClass(term)} ${marker}`,
     title,
@@ -72,11 +72,13 @@ function drawResponse({ append, rejected }) {
 /**
  * @param {Progress} progress
  * @param {Traced[]} responses
+ * @param {boolean} isSlow In slow motion, the leader probes during every write, because it takes so long.
  */
-function drawTraffic({ state, requests, inflight }, responses) {
+function drawTraffic({ state, requests, inflight }, responses, isSlow) {
   const shown = requests.slice(0, REQUESTS_MAX);
+  const activity = state === "probe" ? !isSlow && "probing" : state !== "replicate" && "sending a snapshot";
   return [
-    state !== "replicate" && html("span", "chip warn", state === "probe" ? "probing" : "sending a snapshot"),
+    activity && html("span", "chip warn", activity),
     ...shown.map(({ id, last_index }) =>
       html("span", { class: "chip flying", title: `in flight, up to index ${last_index}` }, `${requestId(id)} →`),
     ),
@@ -94,12 +96,13 @@ function drawTraffic({ state, requests, inflight }, responses) {
 function drawLog(frame, member, columns, shown) {
   const { id, view, known } = member;
   const progress = peerOf(leaderOf(frame), member)?.progress;
+  const commit = view?.awaits_leader ? "commit unknown: waits for a leader" : `commit ${integer(view?.commit ?? 0)}`;
   const facts = [
-    view ? `commit ${integer(view.commit)}` : known ? `as of ${age(frame.at - known.at)} ago` : "log unknown",
+    view ? commit : known ? `as of ${age(frame.at - known.at)} ago` : "log unknown",
     progress && `match ${integer(progress.match_index)} · next ${integer(progress.next_index)}`,
   ];
   const cells = drawCells(columns, { node: id, view: known?.view, progress, shown });
-  const traffic = progress && !isDown(member) ? drawTraffic(progress, member.responses) : [];
+  const traffic = progress && !isDown(member) ? drawTraffic(progress, member.responses, isSlowed(frame)) : [];
   return html(
     "div",
     { class: "log", "data-node": id },

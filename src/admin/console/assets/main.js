@@ -11,11 +11,12 @@ import { Keys } from "./keys.js";
 import { renderLogs } from "./logs.js";
 import { renderMembers } from "./members.js";
 import { ownShardOf } from "./model.js";
-import { freezePackets, launchPackets } from "./packets.js";
+import { freezePackets, launchClientPacket, launchPackets } from "./packets.js";
 import { renderProxies } from "./proxies.js";
 import { Recording } from "./recording.js";
 import { renderResources } from "./resources.js";
 import { renderShards } from "./shards.js";
+import { renderSteps } from "./steps.js";
 import { Timeline } from "./timeline.js";
 import { renderTopology } from "./topology.js";
 
@@ -23,7 +24,10 @@ const STALE_MS = 3000;
 
 const panels = find("panels", HTMLElement);
 const recording = new Recording();
-const controls = new Controls(render);
+const controls = new Controls(render, (node, text, isReply) => {
+  const frame = recording.frames.at(-1);
+  return frame && !timeline.frozen ? launchClientPacket(frame, node, text, isReply) : undefined;
+});
 const entry = new Entry(render);
 const keys = new Keys();
 const timeline = new Timeline(recording, () => {
@@ -32,8 +36,21 @@ const timeline = new Timeline(recording, () => {
 });
 let failure = "";
 let slots = "";
+/** @type {string | null | undefined} */
+let clusterId;
 
 const isStale = () => Date.now() - (recording.frames.at(-1)?.at ?? 0) > STALE_MS;
+
+/**
+ * Whether another cluster has taken this address. A new one has no ID until its first election.
+ * @param {ClusterView} cluster
+ */
+function isAnotherCluster({ members, term }) {
+  const views = members.flatMap(({ view }) => view ?? []);
+  const id = views.find(({ cluster_id }) => cluster_id)?.cluster_id;
+  clusterId ??= id;
+  return id ? id !== clusterId : Boolean(clusterId) && views.length > 0 && term === 0;
+}
 
 function drawMode() {
   const { frozen, current } = timeline;
@@ -58,8 +75,10 @@ function render() {
   patch(find("mode", HTMLElement), drawMode());
   if (isOutage) renderOutage(latest, failure);
   else renderBanner(frame, recording.events);
-  renderLogs(frame, entry.render(frame));
-  renderTopology(frame, controls.selected);
+  const shown = entry.render(frame);
+  renderLogs(frame, shown);
+  renderSteps(frame, shown);
+  renderTopology(frame, controls.selected, controls.client);
   renderCharts(frame, recording.samples, recording.events);
   renderMembers(frame);
   renderProxies(frame);
@@ -72,9 +91,11 @@ function render() {
 
 connect(
   (view) => {
+    // No event, entry or chart of the former cluster applies to it.
+    if (isAnotherCluster(view)) return location.reload();
     failure = "";
     const frame = recording.add(view, Date.now());
-    if (!timeline.frozen) launchPackets(frame);
+    if (!timeline.frozen) launchPackets(frame, recording.frames.at(-2));
     render();
   },
   (reason) => (failure = reason),

@@ -6,9 +6,9 @@
  * @param {Member} member
  */
 export function stateOf(frame, member) {
-  const { id, view, condition, reachable, state } = member;
+  const { id, view, condition, reachable } = member;
   if (isIsolated(member)) return view?.role === "leader" ? "isolated leader" : "isolated";
-  if (view) return state === "no_quorum" ? "no quorum" : view.role;
+  if (view) return lacksQuorum(member) ? "no quorum" : view.role;
   if (condition?.paused) return "paused";
   if (condition?.running === false) return "stopped";
   if (!reachable) return "unreachable";
@@ -21,13 +21,26 @@ export function isDown({ view, condition, reachable }) {
 }
 
 /**
- * Whether it responds to the console, but to no other member.
+ * Whether `dev` has isolated it. A node that merely hears from nobody may be the only one that still runs.
  * @param {Member} member
  */
-export const isIsolated = ({ view, state, condition }) => view && (state === "isolated" || condition?.isolated);
+export const isIsolated = ({ view, condition }) => view && condition?.isolated;
 
 /** @param {Member} member */
-export const isAvailable = (member) => !isDown(member) && !isIsolated(member) && member.state !== "no_quorum";
+const lacksQuorum = ({ state }) => state === "isolated" || state === "no_quorum";
+
+/** @param {Member} member */
+export const isAvailable = (member) => !isDown(member) && !isIsolated(member) && !lacksQuorum(member);
+
+/** @param {ClusterView} cluster */
+export const isSlowed = ({ dev }) => dev?.some(({ slowed }) => slowed) ?? false;
+
+/**
+ * The term of an entry, if it is among the last of a member's log.
+ * @param {MemberView} view
+ * @param {number} index
+ */
+export const termAt = ({ tail, last_index }, index) => tail[tail.length - 1 - (last_index - index)];
 
 /**
  * What one member says about another.

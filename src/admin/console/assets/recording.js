@@ -1,5 +1,7 @@
 // Accumulates the stream into bounded histories of frames, events and samples.
 
+import { isSlowed } from "./model.js";
+
 const FRAMES_MAX = 1200;
 const EVENTS_MAX = 4000;
 const SAMPLES_MAX_AGE_MS = 600_000;
@@ -21,7 +23,9 @@ export class Recording {
    */
   add(cluster, at) {
     const previous = this.frames.at(-1);
-    const messages = cluster.members.flatMap(({ view }) => view?.history.messages ?? []);
+    const traced = cluster.members.flatMap(({ view }) => view?.history.messages ?? []);
+    // In slow motion, the leader keeps checking whether a write has arrived. Those responses would bury the real one.
+    const messages = isSlowed(cluster) ? traced.filter(isNews) : traced;
     // With all of its nodes stopped, dev knows no membership.
     const listed = cluster.members.length > 0 ? cluster.members : (cluster.dev ?? []).map(placeholder);
     const reference = listed.find(({ view }) => view)?.view?.at_ms ?? at;
@@ -74,6 +78,9 @@ export class Recording {
     this.samples.push(...fresh.map((sample) => ({ ...sample, at_ms: sample.at_ms + shift })));
   }
 }
+
+/** @param {Traced} response */
+const isNews = ({ rejected, append }) => rejected || append?.match_after !== append?.match_before;
 
 /**
  * @param {number} ours

@@ -3,12 +3,14 @@
 /**
  * @param {string} path
  * @param {object} body
+ * @param {RequestInit} [options]
  */
-export async function post(path, body) {
+export async function post(path, body, options) {
   try {
     const headers = { "Content-Type": "application/json" };
-    const response = await fetch(path, { method: "POST", headers, body: JSON.stringify(body) });
-    return { ok: response.ok, text: (await response.text()).trimEnd() };
+    const response = await fetch(path, { method: "POST", headers, body: JSON.stringify(body), ...options });
+    const bytes = await response.arrayBuffer();
+    return { ok: response.ok, text: new TextDecoder().decode(bytes).trimEnd(), bytes };
   } catch {
     return { ok: false, text: "raftline dev did not respond" };
   }

@@ -13,7 +13,10 @@ const CPU_SPAN_MS = 5000;
 const READS_SPAN_MS = 60_000;
 const PARTS_SHOWN = 3;
 
-/** @typedef {Resources & { id: number, at_ms: number, cpu: number | null, outcomes: [string, number][] }} Row */
+/**
+ * @typedef {Resources & Pick<MemberView, "at_ms" | "awaits_leader"> & Derived} Row
+ * @typedef {{ id: number, cpu: number | null, outcomes: [string, number][] }} Derived
+ */
 
 /**
  * @param {number} share
@@ -101,12 +104,12 @@ const COLUMNS = {
   Node: ({ id }) => html("b", {}, id),
   Memory: (row) => usage(row.memory_bytes, row.memory_limit_bytes, size),
   "Used for": memoryParts,
-  Data: (row) => usage(row.data_bytes, row.data_limit_bytes, size),
+  Data: (row) => (row.awaits_leader ? "unknown" : usage(row.data_bytes, row.data_limit_bytes, size)),
   Disk: disk,
   Clients: (row) => usage(row.clients, row.clients_limit, integer),
   "Open files": (row) => usage(row.open_files, row.open_files_limit, integer),
   CPU: ({ cpu }) => (cpu === null ? null : `${Math.round(cpu * 100)}%`),
-  Leases: ({ leases }) => integer(leases),
+  Leases: ({ leases, awaits_leader }) => (awaits_leader ? null : integer(leases)),
   Certificate: certificate,
   "Read p99": ({ read_p99_us }) => (read_p99_us === null ? null : `≤ ${latency(read_p99_us)}`),
   "Lease reads": leaseReads,
@@ -158,7 +161,7 @@ export function renderResources(frame, frames) {
       /** @param {Frame | undefined} earlier */
       const viewIn = (earlier) => earlier?.members.find((other) => other.id === id)?.view;
       const [cpu, outcomes] = [cpuBetween(viewIn(cpuStart), view), outcomesBetween(viewIn(readsStart), view)];
-      return { ...view.resources, id, at_ms: view.at_ms, cpu, outcomes };
+      return { ...view.resources, id, at_ms: view.at_ms, awaits_leader: view.awaits_leader, cpu, outcomes };
     }
     const note = html("td", { class: "muted", colspan: columns.length - 1 }, stateOf(frame, member));
     return html("tr", {}, html("td", {}, html("b", {}, id)), note);

@@ -63,10 +63,10 @@ export class Timeline {
     find("later", HTMLElement).onclick = () => this.#step(-1);
     onClick(this.#list, "data-key", (key) => this.#select(this.#rows().find((event) => event.key === key)));
     document.addEventListener("keydown", ({ key, target, altKey, metaKey }) => {
+      if (key === "Escape") this.#show(undefined);
       if (altKey || metaKey || (target instanceof Element && target.matches("#line, #prefix, select, .scroll"))) return;
       if (key === "ArrowLeft") this.#step(1);
       if (key === "ArrowRight") this.#step(-1);
-      if (key === "Escape") this.#show(undefined);
     });
   }
 

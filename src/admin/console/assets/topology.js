@@ -1,4 +1,4 @@
-// Draws the members on a circle, with their election timers and links.
+// Draws the members on a circle, with their election timers and links, and the client of the command box.
 
 import { find, patch, svg } from "./dom.js";
 import { latency, termClass } from "./format.js";
@@ -17,6 +17,15 @@ export function positionOf({ members }, member) {
   // An odd polygon reaches further above its centre than below.
   const offset = count % 2 === 1 ? (radius * (1 - Math.cos(Math.PI / count))) / 2 : 0;
   return { x: 165 * Math.sin(angle), y: offset - radius * Math.cos(angle) };
+}
+
+/**
+ * @param {Frame} frame
+ * @returns {Point}
+ */
+export function clientPosition({ members }) {
+  if (members.length <= 2) return { x: 0, y: -105 };
+  return { x: 0, y: members.length === 3 ? 30 : 0 };
 }
 
 /**
@@ -83,18 +92,40 @@ function drawNode(frame, member, isSelected) {
 
 /**
  * @param {Frame} frame
- * @param {number | null} selected
+ * @param {import("./client.js").Client} client
  */
-export function renderTopology(frame, selected) {
+function drawClient(frame, { connection, isWaiting }) {
+  const { x, y } = clientPosition(frame);
+  const member = frame.members.find(({ id }) => id === connection?.node);
+  const end = member && positionOf(frame, member);
+  return {
+    line: end && svg("path", { class: "link up focused client", d: `M${x} ${y}L${end.x} ${end.y}` }),
+    box: svg(
+      "g",
+      { class: `client ${isWaiting ? "waiting" : ""}`, transform: `translate(${x} ${y})` },
+      svg("title", {}, "The command box"),
+      svg("rect", { x: -28, y: -12, width: 56, height: 24, rx: 6 }),
+      svg("text", {}, "client"),
+    ),
+  };
+}
+
+/**
+ * @param {Frame} frame
+ * @param {number | null} selected
+ * @param {import("./client.js").Client} client
+ */
+export function renderTopology(frame, selected, client) {
   const { members } = frame;
-  const height = members.length <= 2 ? 160 : 390;
+  const [top, bottom] = members.length > 2 ? [-195, 195] : [frame.dev ? -130 : -80, 80];
   const topology = find("topology", SVGElement);
-  topology.setAttribute("viewBox", `-220 ${-height / 2} 440 ${height}`);
+  topology.setAttribute("viewBox", `-220 ${top} 440 ${bottom - top}`);
   // The style sheet fits it between the banner, whose height varies, and the bottom of the window.
   topology.style.setProperty("--top", `${Math.round(topology.getBoundingClientRect().top + scrollY)}px`);
   const focus = selected ?? frame.leader ?? frame.observer;
   const links = members.flatMap((a, index) => members.slice(index + 1).map((b) => drawLink(frame, a, b, focus)));
-  patch(find("links", SVGElement), ...links.map(({ line }) => line));
-  patch(find("labels", SVGElement), ...links.map(({ label }) => label));
+  const own = frame.dev && drawClient(frame, client);
+  patch(find("links", SVGElement), ...links.map(({ line }) => line), own?.line);
+  patch(find("labels", SVGElement), ...links.map(({ label }) => label), own?.box);
   patch(find("nodes", SVGElement), ...members.map((member) => drawNode(frame, member, member.id === selected)));
 }

@@ -35,9 +35,11 @@ interface Condition {
   paused: boolean;
   isolated: boolean;
   delayed: boolean;
+  slowed: boolean;
 }
 
 interface MemberView {
+  cluster_id?: string | null;
   at_ms: number;
   role: string;
   term: number;
@@ -45,6 +47,7 @@ interface MemberView {
   election_timeout_ms: number;
   commit: number;
   applied: number;
+  awaits_leader: boolean;
   durable: number;
   last_index: number;
   snapshot_index: number;
@@ -55,6 +58,8 @@ interface MemberView {
   deletion?: string;
   resources: Resources;
   protection: Protection;
+  feature_level?: number | null;
+  max_feature_level?: number | null;
   shards?: ShardView[];
   peers: { id: number; link: Link | null; progress: Progress | null }[];
   history: { cursor: Cursor; events: RaftEvent[]; samples: Sample[]; messages: Traced[] };
