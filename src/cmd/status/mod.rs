@@ -139,6 +139,11 @@ struct Report {
     health: ClusterHealth,
     leader: Option<u64>,
     term: u64,
+    /// The highest that a member has applied.
+    feature_level: Option<u32>,
+    /// The members whose `cluster.max_feature_level` keeps it from rising.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    level_held_by: Vec<u64>,
     members: Vec<Row>,
     proxies: Proxies,
     problems: Vec<String>,
@@ -189,6 +194,12 @@ impl Report {
         let newest = views.clone().max_by_key(|view| view.applied);
         let last_backup = newest.and_then(|view| view.protection.last_backup);
         warnings.extend(last_backup.and_then(LastBackup::warning));
+        let feature_level = views.clone().filter_map(|view| view.feature_level).max();
+        let holders = views.clone().filter(|view| {
+            view.max_feature_level
+                .is_some_and(|max| Some(max) == feature_level)
+        });
+        let level_held_by = holders.map(|view| view.id).collect();
         let is_split = views
             .flat_map(|view| &view.problems)
             .any(|text| text.starts_with(Split::COMPLETE));
@@ -197,6 +208,8 @@ impl Report {
             health: view.health,
             leader: view.leader,
             term: view.term,
+            feature_level,
+            level_held_by,
             members: view.members.iter().map(Row::new).collect(),
             proxies: view.proxies.clone(),
             problems: if is_split { Vec::new() } else { problems(view) },
@@ -222,6 +235,15 @@ impl Report {
         let resources = members.filter_map(|row| Some((row.id, row.resources.as_ref()?)));
         resources::write_tables(out, &resources.collect::<Vec<_>>())?;
         proxies::write(out, &self.proxies)?;
+        if let Some(level) = self.feature_level.filter(|_| self.leader.is_some()) {
+            let ids = Vec::from_iter(self.level_held_by.iter().map(u64::to_string)).join(", ");
+            let held = match self.level_held_by.len() {
+                0 => String::new(),
+                1 => format!(", held by cluster.max_feature_level on node {ids}"),
+                _ => format!(", held by cluster.max_feature_level on nodes {ids}"),
+            };
+            writeln!(out, "feature level: {level}{held}")?;
+        }
         let protection = self
             .protection
             .iter()
@@ -239,11 +261,20 @@ fn problems(cluster: &ClusterView) -> Vec<String> {
     };
     let unreachable = cluster.members.iter().filter(|member| !member.reachable);
     let unreachable: Vec<u64> = unreachable.map(|member| member.id).collect();
-    problems.extend(unreachable.iter().map(|id| format!("node {id} is unreachable")));
-    for view in cluster.members.iter().filter_map(|member| member.view.as_ref()) {
+    let views = cluster.members.iter().filter_map(|member| member.view.as_ref());
+    // Every member reports an unreachable one. The first report stands for all.
+    for id in &unreachable {
+        let report = views.clone().find_map(|view| {
+            let text = view.problems.iter().find(|text| reports_absence(text, *id))?;
+            Some(format!("; node {} reports: {text}", view.id))
+        });
+        problems.push(format!("node {id} is unreachable{}", report.unwrap_or_default()));
+    }
+    for view in views {
         problems.extend(
             view.problems
                 .iter()
+                .filter(|text| !unreachable.iter().any(|id| reports_absence(text, *id)))
                 .map(|text| format!("node {}: {text}", view.id)),
         );
         for peer in view.peers.iter().filter(|peer| !unreachable.contains(&peer.id)) {
@@ -256,6 +287,12 @@ fn problems(cluster: &ClusterView) -> Vec<String> {
         problems.push("a member is connected, but did not report its status in time".into());
     }
     problems
+}
+
+/// Whether a member's problem says only that it does not hear from this node.
+fn reports_absence(problem: &str, id: u64) -> bool {
+    problem.starts_with(&format!("no connection to node {id} "))
+        || problem.starts_with(&format!("node {id} has been silent "))
 }
 
 impl Row {

@@ -114,6 +114,8 @@ fn unreachable(cluster: &str, error: &anyhow::Error) -> Report {
         health: ClusterHealth::NoQuorum,
         leader: None,
         term: 0,
+        feature_level: None,
+        level_held_by: Vec::new(),
         members: Vec::new(),
         proxies: Proxies::default(),
         problems: vec![error.to_string().replace("\n ", ";")],

@@ -29,6 +29,15 @@ fn a_node_that_is_not_a_member_does_not_judge_the_cluster() {
 }
 
 #[test]
+fn status_names_the_members_that_hold_the_feature_level() {
+    let cluster = Cluster::builder(2)
+        .set("cluster", "max_feature_level = 8")
+        .start();
+    let line = "feature level: 8, held by cluster.max_feature_level on nodes 1, 2\n";
+    wait_for_status(&cluster, 0, &[line]);
+}
+
+#[test]
 fn status_follows_the_loss_of_nodes() {
     let mut cluster = Cluster::builder(3).in_mode("sentinel").start();
     wait_for_status(
@@ -38,11 +47,19 @@ fn status_follows_the_loss_of_nodes() {
             "leader",
             "follower",
             "is healthy",
+            "feature level: 9\n",
             &cluster.client_address(3).to_string(),
         ],
     );
     cluster.kill_9(3);
-    wait_for_status(&cluster, 1, &["is degraded", "PROBLEM: node 3 is unreachable"]);
+    let problem = "PROBLEM: node 3 is unreachable; node 1 reports: no connection to node 3 for ";
+    wait_until("one line for the lost node", SOON, || {
+        let (code, text) = run(&cluster, 1, "raftline status");
+        let is_expected = text.contains("is degraded") && text.contains(problem);
+        (code == 1 && is_expected && text.matches("PROBLEM").count() == 1)
+            .then_some(())
+            .ok_or(text)
+    });
 
     let script = format!(
         "raftline status --json --addr $RAFTLINE_ADDR,{}",
