@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail};
 use crate::base::limits::CONFIGURATION_MAX_BYTES;
 use crate::base::text;
 use crate::cmd::shell::shell_word;
-use crate::storage::fs::{RealFs, durable_rename};
+use crate::storage::fs::{Fs, RealFs, durable_rename};
 
 pub(super) struct Files {
     root: PathBuf,
@@ -108,7 +108,7 @@ impl Files {
                 }
                 file.write_all(text.as_bytes())?;
                 file.sync_all()?;
-                File::open(directory)?.sync_all()
+                RealFs.sync_dir(directory)
             };
             write().with_context(|| format!("cannot write {}", path.display()))?;
         }

@@ -35,7 +35,7 @@ fn further_steps(files: &Files, cluster: &Cluster) -> String {
     let scope = if has_proxy(cluster) { "" } else { " --all-shards" };
     let mut text = format!(
         "Create a user for your application:\n  password=$(raftline cli ACL GENPASS)\n  \
-         raftline cli{scope} ACL SETUSER app on \">$password\" '~*' '&*' +@all -@admin +role\n\n",
+         raftline cli{scope} ACL SETUSER app on \">$password\" '~*' '&*' +@all -@admin +role '+client|list'\n\n",
     );
     if has_proxy(cluster) {
         let url = |db: Option<u16>| match db {

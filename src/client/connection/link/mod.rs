@@ -87,14 +87,9 @@ pub(super) async fn serve_proxy<S: AsyncRead + AsyncWrite + Unpin>(
     }
     drop(served);
     drop((registered, connected));
-    let finished = service
-        .pauses
-        .timeout(service.options.stall_timeout, pump.finish());
-    shutdown
-        .run_until_cancelled(finished)
-        .await
-        .flatten()
-        .unwrap_or(Ok(()))
+    let (pauses, limit) = (&service.pauses, service.options.stall_timeout);
+    let finished = shutdown.run_until_cancelled(pauses.timeout(limit, pump.finish()));
+    finished.await.flatten().unwrap_or(Ok(()))
 }
 
 /// Lists the link's client, and counts it for its proxy.
