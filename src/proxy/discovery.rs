@@ -15,6 +15,9 @@ use crate::wire::link::{Announcement, Frame, GREETING, Identity, Members, Standi
 const MEMBERS_MAX: usize = 64;
 const LEARNED_MAX: usize = 2 * MEMBERS_MAX;
 
+/// The former leaders that stay watched. They are the only members that some proxies ever learn.
+const REFERRED_MAX: usize = 7;
+
 /// What a link needs to know about the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leader {
@@ -82,8 +85,8 @@ impl Watch {
 struct Learned {
     /// The last list that has arrived.
     members: Members,
-    /// The leader's address from the last referral.
-    referred: Option<String>,
+    /// The leaders' addresses from the last referrals, newest first.
+    referred: Vec<String>,
     /// The highest term whose leader the proxy has watched, or was referred to.
     known_term: u64,
     /// The highest term whose leader it has missed for a while.
@@ -260,13 +263,17 @@ impl<K: Ord + Clone> Discovery<K> {
     pub(super) fn on_referred(&mut self, cluster_id: ClusterId, term: u64, address: String) {
         if self.cluster_id == Some(cluster_id) {
             self.learned.known_term = self.learned.known_term.max(term);
-            self.learned.referred = Some(address);
+            let referred = &mut self.learned.referred;
+            referred.retain(|known| *known != address);
+            referred.insert(0, address);
+            referred.truncate(REFERRED_MAX);
         }
     }
 
     /// Chooses the cluster again, and takes over what its nodes have announced.
     fn review(&mut self) {
         if let Vote::For(id) = self.vote()
+            && !self.may_be_misled()
             && self.cluster_id.replace(id) != Some(id)
         {
             self.learned = Learned::default();
@@ -283,6 +290,12 @@ impl<K: Ord + Clone> Discovery<K> {
         if let Ok(leader) = self.leader() {
             self.learned.known_term = self.learned.known_term.max(leader.term);
         }
+    }
+
+    /// Whether the only vote may be that of a load balancer's stray backend, while the present cluster still runs.
+    fn may_be_misled(&self) -> bool {
+        let mut families = self.given.values().flatten().flatten();
+        self.given.len() == 1 && families.all(|family| family.len() <= 1) && self.own().next().is_some()
     }
 
     fn vote(&self) -> Vote {

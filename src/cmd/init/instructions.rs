@@ -127,12 +127,15 @@ pub(super) fn replaced(
         lists += "If this shard still waits for raftline split, skip the RAFT commands. Instead, restart its nodes \
                   with the new list of members.\n";
     }
-    let copies: String = [(PROXY_FILE, "raftline-proxy"), (PROMETHEUS_FILE, "prometheus")]
-        .into_iter()
-        .filter(|(name, _)| *name == PROXY_FILE || cluster.choices.open_admin_port)
-        .filter(|(name, _)| files.path(name).exists())
-        .map(|(name, unit)| format!("Install {} again, and restart {unit}.\n", files.quoted(name)))
-        .collect();
+    let copies: String = [
+        (PROXY_FILE, "for the proxy's next start"),
+        (PROMETHEUS_FILE, "and restart prometheus"),
+    ]
+    .into_iter()
+    .filter(|(name, _)| *name == PROXY_FILE || cluster.choices.open_admin_port)
+    .filter(|(name, _)| files.path(name).exists())
+    .map(|(name, then)| format!("Install {} again, {then}.\n", files.quoted(name)))
+    .collect();
     format!(
         "{}\nThen, on this machine:\n  . {}{commands}\n\n\
          For daily backups, run on the new host as root:\n  {ENABLE_BACKUPS}\n\n{lists}\n\

@@ -67,7 +67,7 @@ pub(crate) fn protection(cx: &Context) -> Protection {
         eviction_policy: (policy != Policy::NoEviction).then(|| policy.name().into()),
         cache_databases: caches.into_iter().map(DbIndex::get).collect(),
         read_mode: read_mode(cx.options.lease_reads).into(),
-        last_backup: cx.store.last_backup_ms().map(|at_ms| LastBackup {
+        last_backup: (cx.store.last_backup_ms().filter(|_| !cx.store.is_fenced())).map(|at_ms| LastBackup {
             at_ms,
             age_ms: cx.now.wall_ms.saturating_sub(at_ms),
         }),

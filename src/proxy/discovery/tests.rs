@@ -132,3 +132,25 @@ fn a_learned_address_is_dialed_before_a_balancer() {
     leads(&mut it, "node", OWN, 1);
     assert_eq!((it.target(0), it.target(1)), (Some(&"node"), Some(&"balancer")));
 }
+
+#[test]
+fn a_stray_backend_of_the_only_address_does_not_replace_a_running_cluster() {
+    let mut it = given(&["balancer"]);
+    announce(&mut it, "balancer", (OWN, 1, Standing::Follows), &["a", "b"]);
+    leads(&mut it, "a", OWN, 1);
+    it.on_lost(&"balancer");
+    leads(&mut it, "balancer", OTHER, 9);
+    assert_eq!(target(&it), Ok("a"));
+    it.on_lost(&"a");
+    assert_eq!(target(&it), Ok("balancer"));
+}
+
+#[test]
+fn former_leaders_stay_watched() {
+    let mut it = given(&["a"]);
+    follows(&mut it, "a", OWN, 1);
+    for (term, leader) in [(1, "b"), (2, "c"), (3, "c")] {
+        it.on_referred([OWN; 16], term, leader.into());
+    }
+    assert_eq!(it.members(), ["b", "c"]);
+}

@@ -78,6 +78,7 @@ pub(super) async fn serve(proxy: Arc<Proxy>, socket: TcpStream) {
     };
     client.relay.origin = Some(identity::origin_of(&client.socket));
     proxy.on_closed(client.run().await);
+    (client.referrals, client.place) = Default::default();
     if client.socket.shutdown().await.is_ok() {
         let _ = timeout(
             LINGER,

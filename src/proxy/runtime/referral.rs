@@ -29,8 +29,11 @@ pub(super) struct Referrals<'a>(Option<BoxFuture<'a, ()>>);
 impl<'a> Referrals<'a> {
     /// Keeps asking for as long as the proxy needs it and the client waits.
     pub(super) fn poll(&mut self, proxy: &'a Proxy, view: &View, relay: &Relay, cx: &mut Context<'_>) {
-        self.0.take_if(|_| !view.needs_referral);
-        while view.needs_referral {
+        if !view.needs_referral {
+            self.0 = None;
+            return;
+        }
+        loop {
             self.0 = self
                 .0
                 .take()

@@ -92,7 +92,8 @@ async fn watch_name(proxy: Arc<Proxy>, name: String) -> Infallible {
             Err(_) => {}
         }
         has_failed = resolved.is_err();
-        report(&targets);
+        // The old addresses may still serve, but may also have been reused, and so have no vote.
+        report(if has_failed { &[] } else { &targets });
         keep_running(&mut tasks, targets.clone(), |target| {
             watch_target(Arc::clone(&proxy), target)
         });

@@ -47,7 +47,26 @@ pub(super) async fn refer<S: AsyncRead + AsyncWrite + Unpin>(
     let login = second
         .referral
         .and_then(|second| find_login(service, &access, &second));
-    let mut login = login.ok_or_else(|| io::Error::other("the proxy's client has sent no login"))?;
+    match login {
+        Some(login) => log_in(service, &mut access, login, proxy).await?,
+        None if access.needs_auth() => return Err(io::Error::other("the proxy's client has sent no login")),
+        None => {}
+    }
+    let leader = links.leader_address();
+    send(
+        stream,
+        leader.ok_or_else(|| io::Error::other("this node knows no leader"))?,
+    )
+    .await
+}
+
+/// Fails like `AUTH`, with the same records.
+async fn log_in(
+    service: &Arc<Service>,
+    access: &mut Access,
+    mut login: Login,
+    proxy: &Client,
+) -> io::Result<()> {
     prepare_login(
         service,
         &mut login,
@@ -63,12 +82,7 @@ pub(super) async fn refer<S: AsyncRead + AsyncWrite + Unpin>(
         service.denials.record(denial, proxy, service.node.unix_time());
         return Err(io::Error::other(error.to_string()));
     }
-    let leader = links.leader_address();
-    send(
-        stream,
-        leader.ok_or_else(|| io::Error::other("this node knows no leader"))?,
-    )
-    .await
+    Ok(())
 }
 
 /// The login in the client's state, or else the first in its requests.
