@@ -453,8 +453,8 @@ mod tests {
         );
         assert!(help.lines().next().unwrap().contains("Redis"), "{help}");
         for command in all.get_subcommands() {
-            let rows = help.matches(&format!("\n  {} ", command.get_name()));
-            assert_eq!(rows.count(), usize::from(!command.is_hide_set()), "{help}");
+            let rows = help.matches(&format!("\n  {} ", command.get_name())).count();
+            assert_eq!(rows, usize::from(!command.is_hide_set()), "{help}");
         }
     }
 }
