@@ -214,7 +214,7 @@ impl Recording {
             .db(db)
             .read_within(&read, &User::ANONYMOUS, time_ms, &mut budget);
         let kept = if budget.is_exceeded() {
-            let (store, bytes) = store.view().select(db).excerpt(&read);
+            let (store, bytes) = store.view().select(db).excerpt(read.scope().keys());
             Kept::of_excerpt(
                 Excerpt {
                     read,

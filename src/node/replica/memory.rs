@@ -43,8 +43,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// The replies and the messages for proxies may each take half as much as the history. Replies that are still needed
-    /// may also take a share of the free memory.
+    /// The replies and the messages for proxies may each take half as much as the history. Replies that are still
+    /// needed may also take a share of the free memory.
     fn limit_journals(&self) {
         let bytes = self.cx.memory.buffer_bytes().1 / 2;
         let (journal, ledger) = (self.cx.links.journal(), self.cx.memory.ledger());

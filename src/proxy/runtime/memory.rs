@@ -4,8 +4,8 @@
 //! would exceed the limit before any is complete. So above half of the limit, one client at a time has the *turn* to
 //! grow beyond its allowance. The next turn waits while slow clients read the replies that leave no room for it.
 //!
-//! A client that has waited for long takes the turn over. Its holder may have stalled, or may be waiting for memory that
-//! the other clients hold on the node, and the node closes a client whose output nobody reads.
+//! A client that has waited for long takes the turn over. Its holder may have stalled, or may be waiting for memory
+//! that the other clients hold on the node, and the node closes a client whose output nobody reads.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

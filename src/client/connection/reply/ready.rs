@@ -34,7 +34,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             self.flush(cx).await?;
         }
         let mut count = 0;
-        while let Some(mut slot) = cx.pipeline.pop_ready() {
+        while (count == 0 || !needs_checkpoint(cx))
+            && let Some(mut slot) = cx.pipeline.pop_ready()
+        {
             let (encoding, ticket) = (slot.encoding, cx.pipeline.first_ticket() - 1);
             count += 1;
             if cx.deliveries.has_unsent() || slot.trace.pinned.is_some() {
@@ -79,9 +81,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             self.pinning.release(ticket);
             if is_tracking {
                 put_invalidations(cx);
-            }
-            if needs_checkpoint(cx) {
-                break;
             }
         }
         if !holds_confirmations(cx, count) {

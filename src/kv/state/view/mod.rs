@@ -11,7 +11,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::tree::Tree;
-use crate::kv::Read;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventFilter;
 use crate::kv::keyspace::{Keyspace, Record};
@@ -373,14 +372,14 @@ impl View {
         self.store_of(self.selected.map.clone())
     }
 
-    /// The same for one read. It keeps only the keys that the read names alive, unless that names none. Also returns
-    /// at least their size.
-    pub(crate) fn excerpt(&self, read: &Read) -> (Store, u64) {
-        if !read.has_fixed_keys() {
+    /// The same for a read of these keys, and at least their size. A read that names none gets all.
+    pub(crate) fn excerpt<'a>(&self, names: impl Iterator<Item = &'a Bytes>) -> (Store, u64) {
+        let mut names = names.peekable();
+        if names.peek().is_none() {
             return (self.keys_only(), self.bytes);
         }
         let (mut map, mut bytes) = (Tree::default(), 0);
-        for key in read.scope().keys().map(|name| Key::new(name)) {
+        for key in names.map(|name| Key::new(name)) {
             if let Some(record) = self.selected.map.get(&key) {
                 bytes += record.bytes() as u64;
                 map.insert(key, record.clone());

@@ -1,3 +1,5 @@
+//! What the journal records, and for how long, as one node applies entries.
+
 use std::sync::Arc;
 
 use super::*;
