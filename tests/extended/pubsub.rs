@@ -2,6 +2,8 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
 
 use raftline::kv::FeatureLevel;
 use support::client::{Client, Reply};
@@ -249,7 +251,7 @@ fn a_script_counts_receivers_behind_an_expensive_pattern() {
 #[test]
 fn the_cli_subscribes_again_on_the_next_node() {
     let mut cluster = Cluster::start(3);
-    let addresses = format!("{},{}", cluster.client_address(1), cluster.client_address(2));
+    let addresses = Vec::from_iter(cluster.addresses().iter().map(ToString::to_string)).join(",");
     let mut command = Command::new(raftline());
     command.args(["cli", "--addr", &addresses, "--json", "SUBSCRIBE", "news"]);
     let mut cli = KillOnDrop(
@@ -259,13 +261,21 @@ fn the_cli_subscribes_again_on_the_next_node() {
             .spawn()
             .unwrap(),
     );
-    let mut lines = BufReader::new(cli.0.stdout.take().unwrap())
-        .lines()
-        .map(Result::unwrap);
-    for node in [1, 2] {
-        assert_eq!(lines.next().unwrap(), r#"["subscribe","news",1]"#);
-        write(&mut cluster.client(3), "PUBLISH news hello");
-        assert_eq!(lines.next().unwrap(), r#"["message","news","hello"]"#);
+    let (output, (sender, lines)) = (BufReader::new(cli.0.stdout.take().unwrap()), mpsc::channel());
+    thread::spawn(move || {
+        output
+            .lines()
+            .map_while(Result::ok)
+            .try_for_each(|line| sender.send(line))
+    });
+    let mut running = cluster.ids();
+    for _ in 0..2 {
+        assert_eq!(lines.recv_timeout(SOON).unwrap(), r#"["subscribe","news",1]"#);
+        let has_it =
+            |id: &u64| format!("{:?}", cluster.call(*id, "INFO clients")).contains("pubsub_clients:1");
+        let node = running.remove(running.iter().position(has_it).unwrap());
+        write(&mut cluster.client(running[0]), "PUBLISH news hello");
+        assert_eq!(lines.recv_timeout(SOON).unwrap(), r#"["message","news","hello"]"#);
         cluster.kill_9(node);
     }
 }
