@@ -35,13 +35,16 @@ fn an_application_sees_no_error_in_any_procedure_and_is_served_again_after_a_res
         return;
     };
     let mut site = Site::install(&installation);
-    let procedures: [(&str, Procedure); 12] = [
+    let procedures: [(&str, Procedure); 15] = [
         ("restart, and finish an upgrade", finish_an_upgrade),
         ("add and remove a node", add_and_remove_a_node),
         ("replace a machine", replace_a_machine),
         ("move a node", move_a_node),
         ("replace a node's data", replace_data),
         ("rebuild a node", rebuild_a_node),
+        ("free a full disk", free_a_disk),
+        ("survive deleted files", delete_files),
+        ("recover from corruption", corrupt_a_node),
         ("renew the certificates", |site| {
             site.renew(1, "--extra-name kv.example.com")
         }),
@@ -257,6 +260,42 @@ fn rebuild_a_node(site: &mut Site) {
     site.await_exit(1);
     site.start(1);
     site.lead(1);
+}
+
+/// No disk has a reserve of this size.
+fn free_a_disk(site: &mut Site) {
+    let file = "prod/node-2/raftline.toml";
+    site.sh(&format!(
+        r#"cp {file} saved; printf '\n[storage]\nmin_free_space = "1000TiB"\n' >>{file}"#
+    ));
+    site.stop(2, Signal::TERM);
+    site.start(2);
+    site.it
+        .wait_for(". prod/admin.env; raftline status", "free on the disk");
+    assert_eq!(site.errors(), "[]");
+    site.sh(&format!("cp saved {file}"));
+    site.stop(2, Signal::TERM);
+    site.start(2);
+}
+
+fn delete_files(site: &mut Site) {
+    site.lead(1);
+    site.sh("rm -r data-1/log");
+    site.it
+        .wait_for(". prod/admin.env; raftline status", "has written its data again");
+    assert_eq!(site.errors(), "[]");
+    site.stop(1, Signal::TERM);
+    site.start(1);
+}
+
+fn corrupt_a_node(site: &mut Site) {
+    site.lead(2);
+    site.stop(2, Signal::TERM);
+    site.sh("for file in data-2/log/*; do truncate -s 10 $file; done");
+    site.start(2);
+    site.it.wait_for("ls data-2", "damaged");
+    site.lead(2);
+    site.sh("rm -r data-2/damaged");
 }
 
 fn replace_the_ca(site: &mut Site) {
