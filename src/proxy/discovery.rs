@@ -287,7 +287,12 @@ impl<K: Ord + Clone> Discovery<K> {
                 self.learned.members.clone_from(members);
             }
         }
-        if let Ok(leader) = self.leader() {
+        // A watch that was learned from the previous cluster is about to end, and its address is forgotten.
+        let is_kept = self
+            .with_standing(Standing::Leads)
+            .any(|(node, _)| self.is_given(node))
+            || !self.members().is_empty();
+        if let Some(leader) = self.leader().ok().filter(|_| is_kept) {
             self.learned.known_term = self.learned.known_term.max(leader.term);
         }
     }

@@ -154,3 +154,18 @@ fn former_leaders_stay_watched() {
     }
     assert_eq!(it.members(), ["b", "c"]);
 }
+
+#[test]
+fn a_new_clusters_leader_at_a_forgotten_address_is_asked_for_again() {
+    let mut it = given(&["a", "b"]);
+    follows(&mut it, "a", OWN, 1);
+    follows(&mut it, "b", OWN, 1);
+    it.on_referred([OWN; 16], 1, "c".into());
+    leads(&mut it, "c", OTHER, 3);
+    follows(&mut it, "a", OTHER, 3);
+    follows(&mut it, "b", OTHER, 3);
+    assert!(it.members().is_empty());
+    it.on_lost(&"c");
+    it.on_overdue(3);
+    assert_eq!(it.referrer(), Some((&"a", 3)));
+}
