@@ -55,6 +55,10 @@ pub(crate) const PIPELINE_MAX_BYTES: usize = 4 << 20;
 /// The largest reply to a read that the event loop builds. Larger ones are built one at a time, in the background.
 pub(crate) const INLINE_REPLY_MAX_BYTES: usize = 32 << 10;
 
+/// The work of one read on the event loop, about 250 lookups, and its work once earlier reads have used up their total.
+pub(crate) const INLINE_WORK: usize = 256 << 10;
+pub(crate) const INLINE_MIN_WORK: usize = 4 << 10;
+
 /// What a new connection reserves for a reply of unknown size.
 pub(crate) const ASSUMED_REPLY_BYTES: usize = LARGE_BYTES / 2;
 

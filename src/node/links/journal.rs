@@ -12,14 +12,12 @@ use bytes::Bytes;
 
 use super::pops::LinkedPops;
 use super::records::{Excerpt, Kept, Origin, Records, bucket};
-use crate::base::limits::INLINE_REPLY_MAX_BYTES;
+use crate::base::limits::{INLINE_MIN_WORK, INLINE_REPLY_MAX_BYTES, INLINE_WORK};
 use crate::base::lock;
 use crate::kv::{Budget, DbIndex, LinkId, LoggedNote, NotedRequest, Read, Reply, Shape, Store, User};
 
-/// The work of one read, as [`Budget`] measures it, and that of all reads in a note. After that, each gets the least.
-const READ_WORK: usize = 256 << 10;
+/// The work of all reads in a note, as [`Budget`] measures it. After that, each gets [`INLINE_MIN_WORK`].
 const NOTE_WORK: usize = 8 << 20;
-const READ_MIN_WORK: usize = 4 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
@@ -205,9 +203,9 @@ impl Recording {
     fn read(&mut self, store: &Store, number: u64, db: DbIndex, read: Read) -> Kept {
         let Origin { index, time_ms } = self.origin;
         let work = if self.work < NOTE_WORK {
-            READ_WORK
+            INLINE_WORK
         } else {
-            READ_MIN_WORK
+            INLINE_MIN_WORK
         };
         let mut budget = Budget::new(work, INLINE_REPLY_MAX_BYTES, index ^ number);
         let reply = store

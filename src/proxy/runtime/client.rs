@@ -141,14 +141,13 @@ impl Client<'_> {
                     Step::Report => self.relay.report(SendQueue::of(&self.socket)),
                     Step::Finish(close) => return Some(close),
                 }
-                self.place.take_if(|_| !self.relay.is_opening());
             }
+            self.place.take_if(|_| !self.relay.is_opening());
             // The client goes first, so that nothing is sent again for one that has closed.
             if !self.move_client_bytes(cx) && !self.move_frames(cx, now_ms) {
                 self.referrals.poll(self.proxy, &view, &self.relay, cx);
                 return None;
             }
-            self.place.take_if(|_| !self.relay.is_opening());
             for notice in std::mem::take(&mut self.relay.notices) {
                 self.proxy.on_notice(notice);
             }
