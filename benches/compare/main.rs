@@ -7,6 +7,7 @@
 //! compare apps --only BullMQ                 # needs RAFTLINE_COMPAT: see tests/compat/install.sh
 //! compare apps --delay 1                     # 1 ms between the nodes and for each sync; needs strace
 //! compare apps --sync-delay 2                # 2 ms for each sync, as on a network disk; needs strace
+//! compare breadth --only 'lists|ZADD'        # the CPU time of every command; not among all suites
 //! compare faults                             # job libraries through faults; needs root; not among all suites
 //! compare memory                             # small containers and full caches; not among all suites
 //! compare proxy                              # the proxy against HAProxy; not among all suites
@@ -37,6 +38,7 @@ macro_rules! print_figures {
 }
 
 mod apps;
+mod breadth;
 mod commands;
 mod etcd;
 mod faults;
@@ -90,7 +92,7 @@ struct Arguments {
     /// In the apps suite with --baseline, run `CONFIG SET NAME VALUE` on the measured build only
     #[arg(long, num_args = 2, value_names = ["NAME", "VALUE"], requires = "baseline")]
     set: Vec<String>,
-    /// The raftline binary that the apps, faults, memory, proxy and reads suites measure
+    /// The raftline binary that the apps, breadth, faults, memory, proxy and reads suites measure
     #[arg(long, value_name = "FILE", default_value = env!("CARGO_BIN_EXE_raftline"))]
     program: PathBuf,
     /// How often each app, fault and string load runs; the other suites run three times as many short rounds
@@ -126,6 +128,7 @@ enum Suite {
     Faults,
     Reads,
     Proxy,
+    Breadth,
 }
 
 /// Before each run, and not measured.
@@ -237,6 +240,7 @@ fn main() {
             (Suite::Proxy, _) => apps::proxied::run(&arguments),
             _ if which(&server).is_none() => println!("{suite:?} skipped: {server} is not on the PATH"),
             (Suite::Apps, None) => apps::run(&arguments),
+            (Suite::Breadth, _) => breadth::run(&arguments),
             (Suite::Commands, _) => commands::run(&arguments),
             (Suite::Memory, _) => memory::run(&arguments),
             (Suite::Reads, None) => reads::run(&arguments),
