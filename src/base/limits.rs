@@ -52,10 +52,12 @@ pub(crate) const LARGE_BYTES: usize = 1 << 20;
 pub(crate) const PIPELINE_REQUESTS_MAX: usize = 1024;
 pub(crate) const PIPELINE_MAX_BYTES: usize = 4 << 20;
 
-/// The largest reply to a read that the event loop builds. Larger ones are built one at a time, in the background.
+/// The largest reply to a read that the event loop builds whatever memory is free. It builds a few larger ones, and the
+/// others are built one at a time, in the background.
 pub(crate) const INLINE_REPLY_MAX_BYTES: usize = 32 << 10;
 
-/// The work of one read on the event loop, about 250 lookups, and its work once earlier reads have used up their total.
+/// The least work of one read on the event loop, about 250 lookups, and its work once earlier reads have used up their
+/// total.
 pub(crate) const INLINE_WORK: usize = 256 << 10;
 pub(crate) const INLINE_MIN_WORK: usize = 4 << 10;
 

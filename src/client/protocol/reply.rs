@@ -89,6 +89,7 @@ impl Encoding {
         }
     }
 
+    #[inline]
     pub(crate) fn put_value(self, value: &[u8], out: &mut BytesMut) {
         match self {
             Encoding::Line => line::encode_value(value, out),

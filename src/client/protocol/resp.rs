@@ -301,7 +301,17 @@ impl<'a> Scalars<'a> {
     }
 
     /// Returns the next scalar, after appending the heads of the aggregates that precede it.
+    #[inline]
     pub(crate) fn next(&mut self, out: &mut BytesMut) -> Option<&'a Reply> {
+        match self.open.last_mut() {
+            Some((remaining, false)) if matches!(remaining, [Reply::Value(_), ..]) => {
+                remaining.split_off_first()
+            }
+            _ => self.next_of_any_kind(out),
+        }
+    }
+
+    fn next_of_any_kind(&mut self, out: &mut BytesMut) -> Option<&'a Reply> {
         loop {
             let (remaining, is_paired) = self.open.last_mut()?;
             let Some(reply) = remaining.split_off_first() else {
@@ -334,10 +344,17 @@ pub(crate) fn encode_error(error: &Error, out: &mut BytesMut) {
 }
 
 /// Appends the head of a list (`*`), map (`%`), set (`~`), bulk (`$`) or verbatim string (`=`) of `len`.
+#[inline]
 pub(crate) fn head(kind: u8, len: u64, out: &mut BytesMut) {
-    put_line(kind, i64::try_from(len).unwrap_or(i64::MAX), b"\r\n", out);
+    let digit = |weight: u64| b'0' + (len / weight % 10) as u8;
+    match len {
+        ..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+        _ => put_line(kind, i64::try_from(len).unwrap_or(i64::MAX), b"\r\n", out),
+    }
 }
 
+#[inline]
 pub(crate) fn encode_bulk(bytes: &[u8], out: &mut BytesMut) {
     out.reserve(bytes.len() + 24);
     head(b'$', bytes.len() as u64, out);
@@ -416,6 +433,11 @@ mod tests {
             let mut out = BytesMut::new();
             put_number(b':', number, &mut out);
             assert_eq!(out, format!(":{number}"));
+        }
+        for len in 0..=100 {
+            let mut out = BytesMut::new();
+            head(b'$', len, &mut out);
+            assert_eq!(out, format!("${len}\r\n"));
         }
     }
 

@@ -106,6 +106,8 @@ pub(crate) struct Budget {
     reply_element_bytes: u8,
     is_cached: bool,
     is_exceeded: bool,
+    /// See [`Budget::for_trial`].
+    is_trial: bool,
     memory_limit: Option<NonZeroU64>,
     /// What remains of [`Budget::limit_allocation`].
     allocation_left: Option<u64>,
@@ -138,6 +140,7 @@ impl Budget {
             reply_element_bytes: REPLY_ELEMENT_BYTES,
             is_cached: false,
             is_exceeded: false,
+            is_trial: false,
             memory_limit: None,
             allocation_left: None,
             extension: None,
@@ -145,6 +148,14 @@ impl Budget {
             seed,
             visited: Visited { keys: 0, bytes: 0 },
             is_for_whole_pop: false,
+        }
+    }
+
+    /// For a read that runs again elsewhere if it exceeds this, so that it does not matter where it stops.
+    pub(crate) const fn for_trial(work: usize, reply: usize, seed: u64) -> Budget {
+        Budget {
+            is_trial: true,
+            ..Budget::new(work, reply, seed)
         }
     }
 
@@ -331,7 +342,7 @@ impl Budget {
     }
 
     /// The reply bytes that remain of the fixed limit. A transaction shares them with its other steps.
-    pub(in crate::kv) fn reply_left(&self) -> usize {
+    pub(crate) fn reply_left(&self) -> usize {
         self.reply
     }
 
@@ -341,10 +352,12 @@ impl Budget {
         Rng::new(self.seed)
     }
 
+    #[inline]
     pub(in crate::kv) fn spend(&mut self, bytes: usize) -> Result<(), Error> {
         self.pay(bytes as u64)
     }
 
+    #[inline]
     fn pay(&mut self, work: u64) -> Result<(), Error> {
         if work > self.work_max - self.work {
             return Err(self.too_much_work());
@@ -380,6 +393,7 @@ impl Budget {
     }
 
     /// Pays for an element that an iteration passes.
+    #[inline]
     pub(in crate::kv) fn visit(&mut self, element: &[u8]) -> Result<(), Error> {
         self.spend(VISIT_BYTES + element.len())
     }
@@ -390,6 +404,7 @@ impl Budget {
     }
 
     /// Pays for finding, sorting or removing an element.
+    #[inline]
     pub(in crate::kv) fn lookup(&mut self, element: &[u8]) -> Result<(), Error> {
         self.pay(LOOKUP_BYTES + element.len() as u64)
     }
@@ -459,6 +474,7 @@ impl Budget {
     }
 
     /// Pays for an element of a reply.
+    #[inline]
     pub(in crate::kv) fn output(&mut self, bytes: usize) -> Result<(), Error> {
         if !self.take_reply(usize::from(self.reply_element_bytes) + bytes) {
             return Err(self.too_long());
@@ -466,7 +482,24 @@ impl Budget {
         self.spend(2 * VISIT_BYTES + bytes)
     }
 
+    /// An empty list for a reply of at least `len` elements.
+    pub(in crate::kv) fn list_for(&mut self, len: usize) -> Result<Vec<Reply>, Error> {
+        self.foresee(len.saturating_mul(2 * VISIT_BYTES) as u64)?;
+        let fitting = self.reply.saturating_add(self.extra_bytes) / usize::from(self.reply_element_bytes);
+        Ok(Vec::with_capacity(len.min(fitting)))
+    }
+
+    /// Ends a trial at once if the command is certain to need this much work and that exceeds the budget.
+    #[inline]
+    pub(in crate::kv) fn foresee(&mut self, work: u64) -> Result<(), Error> {
+        match self.is_trial && work > self.work_max - self.work {
+            true => Err(self.too_much_work()),
+            false => Ok(()),
+        }
+    }
+
     /// Copies an element into a reply.
+    #[inline]
     pub(in crate::kv) fn value(&mut self, element: &[u8]) -> Result<Reply, Error> {
         self.output(element.len())?;
         Ok(Reply::Value(Bytes::copy_from_slice(element)))
@@ -483,24 +516,37 @@ impl Budget {
         &mut self,
         elements: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<Reply>, Error> {
-        elements
-            .into_iter()
-            .map(|element| self.value(element.as_ref()))
-            .collect()
+        let elements = elements.into_iter();
+        let mut replies = self.list_for(elements.size_hint().0)?;
+        for element in elements {
+            replies.push(self.value(element.as_ref())?);
+        }
+        Ok(replies)
     }
 
     pub(in crate::kv) fn score(&mut self, score: Score) -> Result<Reply, Error> {
         const TEXT_MAX_BYTES: usize = 24;
         self.output(TEXT_MAX_BYTES)?;
-        Ok(Reply::formatted_double(&self.format(score)))
+        Ok(match self.formats_shortest_scores() {
+            true => Reply::double(score.get()),
+            false => Reply::formatted_double(&self.format(score)),
+        })
     }
 
     /// A score's text. It depends on the feature level, because a cached reply is part of the state.
     pub(in crate::kv) fn format(&self, score: Score) -> String {
+        match self.formats_shortest_scores() {
+            true => format_double(score.get()),
+            false => format_17_digits(score.get()),
+        }
+    }
+
+    #[inline]
+    fn formats_shortest_scores(&self) -> bool {
         match self.limit {
-            WorkLimit::Level3 => format_double(score.get()),
-            WorkLimit::Slice(_, level) if rules::formats_shortest_scores(level) => format_double(score.get()),
-            WorkLimit::Level2 | WorkLimit::Slice(..) => format_17_digits(score.get()),
+            WorkLimit::Level2 => false,
+            WorkLimit::Level3 => true,
+            WorkLimit::Slice(_, level) => rules::formats_shortest_scores(level),
         }
     }
 

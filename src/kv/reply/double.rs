@@ -4,6 +4,13 @@
 //! Grisu2 (Loitsch, "Printing floating-point numbers quickly and accurately with integers", 2010). They always read
 //! back as the same number, but about one number in a thousand has other digits than the standard library's.
 
+use std::iter::repeat_n;
+
+use arrayvec::ArrayVec;
+
+/// More than the longest text, which has a sign, 18 digits and 7 zeroes.
+const DOUBLE_MAX_BYTES: usize = 30;
+
 /// The significands of 10^-348, 10^-340, … 10^340, rounded to 64 bits.
 #[rustfmt::skip]
 const POWERS: [u64; 87] = [
@@ -29,28 +36,55 @@ const POWERS: [u64; 87] = [
 
 /// Formats a number like Redis 7.4.
 pub(crate) fn format_double(value: f64) -> String {
+    prefixed_double("", value)
+}
+
+/// The same behind a prefix, with one allocation.
+pub(super) fn prefixed_double(prefix: &str, value: f64) -> String {
     const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
-    if value == 0.0 || !value.is_finite() {
-        return value.to_string().to_lowercase();
+    let mut text = String::with_capacity(prefix.len() + DOUBLE_MAX_BYTES);
+    text.push_str(prefix);
+    if value.is_sign_negative() && !value.is_nan() {
+        text.push('-');
     }
-    if value.fract() == 0.0 && value.abs() <= INTEGER_MAX {
-        return (value as i64).to_string();
+    match value.abs() {
+        value if value.is_nan() => text.push_str("nan"),
+        value if value.is_infinite() => text.push_str("inf"),
+        value if value <= INTEGER_MAX && value as u64 as f64 == value => {
+            push_digits(&mut text, value as u64, 0)
+        }
+        value => push_scaled(&mut text, grisu2(value)),
     }
-    let (digits, scale) = grisu2(value.abs());
-    let (digits, sign) = (digits.to_string(), if value < 0.0 { "-" } else { "" });
-    let exponent = scale + digits.len() as i32 - 1;
-    let places = scale.unsigned_abs() as usize;
+    text
+}
+
+/// Appends `digits × 10^scale`.
+fn push_scaled(text: &mut String, (digits, scale): (u64, i32)) {
+    let (places, later_digits) = (scale.unsigned_abs() as usize, digits.max(1).ilog10());
+    let exponent = scale + later_digits as i32;
     if (0..8).contains(&scale) {
-        format!("{sign}{digits}{}", "0".repeat(places))
+        push_digits(text, digits, 0);
+        text.extend(repeat_n('0', places));
     } else if scale < 0 && (places < 7 || exponent.abs() < 4) {
-        let padded = format!("{digits:0>width$}", width = places + 1);
-        let (whole, fraction) = padded.split_at(padded.len() - places);
-        format!("{sign}{whole}.{fraction}")
+        push_digits(text, digits, places);
     } else {
-        let (first, rest) = digits.split_at(1);
-        let point = if rest.is_empty() { "" } else { "." };
-        format!("{sign}{first}{point}{rest}e{exponent:+}")
+        push_digits(text, digits, later_digits as usize);
+        text.push_str(if exponent < 0 { "e-" } else { "e+" });
+        push_digits(text, exponent.unsigned_abs().into(), 0);
     }
+}
+
+/// Appends a number with this many of its digits after a point, and at least one before it.
+fn push_digits(text: &mut String, mut number: u64, places: usize) {
+    let mut reversed = ArrayVec::<u8, DOUBLE_MAX_BYTES>::new();
+    while number > 0 || reversed.len() <= places {
+        if places > 0 && reversed.len() == places {
+            reversed.push(b'.');
+        }
+        reversed.push(b'0' + (number % 10) as u8);
+        number /= 10;
+    }
+    text.extend(reversed.iter().rev().map(|byte| char::from(byte & 0x7f)));
 }
 
 /// Formats a number like Redis 7.0, which uses C's `%.17g`. Entries below feature level 3 reply with this text.
@@ -70,22 +104,21 @@ pub(in crate::kv) fn format_17_digits(value: f64) -> String {
 }
 
 /// Returns digits and a scale such that `digits × 10^scale` reads back as `value`, which is positive and finite.
-fn grisu2(value: f64) -> (u128, i32) {
+fn grisu2(value: f64) -> (u64, i32) {
     let (Interval { low, middle, high }, point, mut scale) = Interval::around(value);
     // `rest` is what `high` has beyond the digits so far, and `unit` is the weight of the last one.
     let (mut width, mut distance) = (high - low, high - middle);
-    let (mut digits, mut rest, mut unit) = (0, high, 10_000_000_000 << point);
-    scale += 10;
-    while digits == 0 || rest > width {
-        if unit > 1 << point {
-            unit /= 10;
-        } else {
-            (rest, width, distance) = (rest * 10, width * 10, distance * 10);
-        }
-        (digits, rest, scale) = (digits * 10 + rest / unit, rest % unit, scale - 1);
+    let (mut digits, mut rest, mut unit) = (high >> point, high % (1 << point), 1 << point);
+    // Drops digits before the point while the number stays in the interval, or adds digits until it is there.
+    while digits >= 10 && rest + digits % 10 * unit <= width {
+        (digits, rest, unit, scale) = (digits / 10, rest + digits % 10 * unit, unit * 10, scale + 1);
+    }
+    while rest > width {
+        (rest, width, distance) = (rest * 10, width * 10, distance * 10);
+        (digits, rest, scale) = (digits * 10 + (rest >> point), rest % (1 << point), scale - 1);
     }
     // Of the numbers of this length in the interval, takes the one closest to the value.
-    while rest + unit <= width && 2 * rest + unit < 2 * distance {
+    while unit <= width - rest && rest + unit / 2 < distance {
         (digits, rest) = (digits - 1, rest + unit);
     }
     (digits, scale)
@@ -93,9 +126,9 @@ fn grisu2(value: f64) -> (u128, i32) {
 
 /// A double, and bounds on the numbers that round to it, in fixed point.
 struct Interval {
-    low: u128,
-    middle: u128,
-    high: u128,
+    low: u64,
+    middle: u64,
+    high: u64,
 }
 
 impl Interval {
@@ -119,19 +152,21 @@ impl Interval {
         };
 
         // The first power that leaves at most 60 bits after the point. 1741647 / 2^19 is log2(10).
-        let point_at = |power: i32| -(exponent + ((power * 1_741_647) >> 19) + 1);
-        let mut powers = (-348..).step_by(8).zip(POWERS);
-        let (power, factor) = powers
-            .find(|(power, _)| point_at(*power) <= 60)
-            .unwrap_or_default();
-        let scaled = |number: u64| (u128::from(number) * u128::from(factor) + (1 << 63)) >> 64;
+        let least_power = (((-61 - exponent) << 19) + 1_741_646).div_euclid(1_741_647);
+        let index = (least_power + 348 + 7) / 8;
+        let (power, factor) = (
+            8 * index - 348,
+            POWERS.get(index as usize).copied().unwrap_or_default(),
+        );
+        let scaled = |number: u64| ((u128::from(number) * u128::from(factor) + (1 << 63)) >> 64) as u64;
         // Narrowed by the rounding error of the products.
         let interval = Interval {
             low: scaled(middle - below) + 1,
             middle: scaled(middle),
             high: scaled(middle + half_step) - 1,
         };
-        (interval, point_at(power).unsigned_abs(), -power)
+        let point = -(exponent + ((power * 1_741_647) >> 19) + 1);
+        (interval, point.unsigned_abs(), -power)
     }
 }
 

@@ -12,7 +12,7 @@ use std::iter::once;
 
 use bytes::Bytes;
 
-use super::double::format_double;
+use super::double::prefixed_double;
 use super::{Error, Reply, single_line};
 pub(crate) use crate::base::limits::REPLY_DEPTH_MAX;
 
@@ -41,7 +41,7 @@ pub(crate) enum Shape<'a> {
     /// RESP2 distinguishes it from the null string.
     NullArray,
     Boolean(bool),
-    /// As written by [`format_double`] or [`Reply::fixed_double`].
+    /// As written by [`Reply::double`] or [`Reply::fixed_double`].
     Double(&'a str),
     BigNumber(&'a str),
     /// Text with a format of three bytes, such as `txt`.
@@ -77,7 +77,7 @@ impl Reply {
     }
 
     pub(crate) fn double(value: f64) -> Reply {
-        Reply::formatted_double(&format_double(value))
+        Reply::Text(prefixed_double(DOUBLE, value).into())
     }
 
     pub(in crate::kv) fn formatted_double(text: &str) -> Reply {

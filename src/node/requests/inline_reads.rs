@@ -8,6 +8,17 @@ use crate::kv::{Budget, Db, Read, Reply, User};
 /// The work of all reads in one iteration of the event loop. After that, each gets [`INLINE_MIN_WORK`].
 const ITERATION_WORK: usize = 32 << 20;
 
+/// The work of one read while that lasts: about 4,000 lookups, or 30,000 short elements of a reply.
+const READ_WORK: usize = 4 << 20;
+
+/// A connection reserves [`INLINE_REPLY_MAX_BYTES`] for a read. The replies of an iteration may together exceed that by
+/// this much, and by this part of the memory for an allocation.
+const SURPLUS_MAX_BYTES: u64 = 8 << 20;
+const SURPLUS_ONE_IN: u64 = 512;
+
+/// The most that one reply takes of that.
+const READ_SURPLUS_MAX_BYTES: usize = 1 << 20;
+
 /// The most keys of `MGET` or `EXISTS`, whose lookups no budget counts.
 const KEYS_MAX: usize = 128 << 10;
 
@@ -15,6 +26,7 @@ const KEYS_MAX: usize = 128 << 10;
 pub(super) struct InlineReads {
     /// What remains for this iteration.
     work: usize,
+    surplus_bytes: usize,
     /// Seeds the random picks.
     count: u64,
 }
@@ -23,6 +35,7 @@ impl InlineReads {
     /// The work includes the size of the replies, so it is also limited to a quarter of the free memory.
     pub(super) fn begin_iteration(&mut self, allocation_bytes: u64) {
         self.work = (allocation_bytes / 2).clamp(INLINE_WORK as u64, ITERATION_WORK as u64) as usize;
+        self.surplus_bytes = (allocation_bytes / SURPLUS_ONE_IN).min(SURPLUS_MAX_BYTES) as usize;
     }
 
     /// Returns `None` if the read is too large.
@@ -30,15 +43,16 @@ impl InlineReads {
         if read.unmetered_keys() > KEYS_MAX {
             return None;
         }
-        let work = if self.work > 0 {
-            INLINE_WORK
-        } else {
-            INLINE_MIN_WORK
+        let work = match self.work {
+            0 => INLINE_MIN_WORK,
+            left => left.clamp(INLINE_WORK, READ_WORK),
         };
+        let surplus_bytes = self.surplus_bytes.min(READ_SURPLUS_MAX_BYTES);
         self.count += 1;
-        let mut budget = Budget::new(work, INLINE_REPLY_MAX_BYTES, self.count);
+        let mut budget = Budget::for_trial(work, INLINE_REPLY_MAX_BYTES + surplus_bytes, self.count);
         let reply = db.read_within(read, user, now_ms, &mut budget);
         self.work = self.work.saturating_sub(budget.work_done() as usize);
+        self.surplus_bytes -= surplus_bytes.saturating_sub(budget.reply_left());
         (!budget.is_exceeded()).then_some(reply)
     }
 }

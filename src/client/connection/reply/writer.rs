@@ -63,10 +63,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Writer<'a, S> {
                 let mut scalars = Scalars::new(list, encoding == Encoding::Resp3);
                 while let Some(reply) = scalars.next(cx.output.buffer()) {
                     match reply {
-                        Reply::Value(value) => self.put_value(cx, encoding, value).await?,
+                        Reply::Value(value) if value.len() > CHUNK_BYTES => {
+                            self.put_value(cx, encoding, value).await?
+                        }
+                        Reply::Value(value) => encoding.put_value(value, cx.output.buffer()),
                         reply => encoding.put(reply, cx.output.buffer()),
                     }
-                    self.flush_if_full(cx).await?;
+                    // The test saves creating a future for each element.
+                    if cx.output.is_full(&cx.service.budget) {
+                        self.flush_if_full(cx).await?;
+                    }
                 }
             }
             Response::Reply(Reply::Value(value)) if value.len() > CHUNK_BYTES => {
