@@ -3,8 +3,8 @@
 //! A section starts with `[family] scale interface`. The scale names what grows with the [`Size`], and the interface
 //! defaults to RESP2. `[data]` fills the servers, and `[unmeasured]` gives the reasons for the remaining commands.
 //!
-//! A case is a line of stages, separated by `;`. Each stage is sent as a pipeline of up to 100 copies before the next
-//! one starts. A case must leave the data about as it was.
+//! A case is a line of stages, separated by `;`. All copies of a stage are sent, in pipelines of up to 100, before the
+//! next stage starts. A case must leave the data about as it was.
 //!
 //! | Syntax | Meaning |
 //! | --- | --- |
@@ -122,6 +122,15 @@ impl Case {
         }
     }
 
+    /// A copy may have a connection, or add an element that a later stage removes.
+    pub fn copies_max(self, size: Size) -> u64 {
+        match &self.stages(true)[..] {
+            stages if stages.iter().any(|stage| stage.has_own_connections) => 100,
+            [_, _, ..] if self.scale == "elements" => size.elements.clamp(100, 2000),
+            _ => 2000,
+        }
+    }
+
     pub fn stages(self, is_raftline: bool) -> Vec<Stage> {
         let stage = |text: &str| {
             let unmeasured = text.strip_prefix('(').and_then(|text| text.strip_suffix(')'));
@@ -153,13 +162,13 @@ fn words(mut text: &str) -> Vec<String> {
     words
 }
 
-/// One copy of a stage in a pipeline.
+/// One copy of a case.
 #[derive(Clone, Copy)]
 pub struct Instance {
     pub size: Size,
-    /// Its place in the pipeline.
+    /// Its place in the round.
     pub number: u64,
-    /// Counts the copies of all pipelines.
+    /// Counts the copies of all rounds.
     pub serial: u64,
 }
 

@@ -17,15 +17,15 @@ use tempfile::TempDir;
 
 use self::cases::{CROWD, Case, SIZES, Size};
 use self::report::Row;
-use self::target::{Session, Target};
+use self::target::{Cost, Session, Target};
 use crate::processes::Process;
 use crate::{Arguments, redis};
 
-const DEPTH_MAX: u64 = 100;
-/// A pipeline takes about this much of the slower server's CPU time, unless it has reached its depth.
-const PIPELINE_US: f64 = 5000.0;
-/// A round of both servers takes about this long, with the stages that are not measured.
-const ROUND: Duration = Duration::from_millis(25);
+const DEPTH: usize = 100;
+/// A round takes about this much of the slower server's CPU time, unless the case allows fewer copies.
+const ROUND_US: f64 = 10_000.0;
+/// A round of both servers that takes this long, with the stages that are not measured, does not grow.
+const LONG_ROUND: Duration = Duration::from_millis(60);
 
 /// A newly started node with its proxy, and Valkey.
 struct Servers {
@@ -89,26 +89,29 @@ impl Servers {
             .collect();
         let mut sessions = [ours, &self.valkey].map(|target| Session::open(target, case, size));
         let mut serial = 0;
-        let mut run = |pipelines, depth| {
-            let (start, first) = (Instant::now(), serial);
-            serial += pipelines * depth;
-            let costs = sessions
-                .each_mut()
-                .map(|session| session.run(first, pipelines, depth));
+        let mut run = |copies, counts_log| {
+            let (start, serials) = (Instant::now(), serial..serial + copies);
+            serial += copies;
+            let costs = (sessions.each_mut()).map(|session| session.run(serials.clone(), DEPTH, counts_log));
             (costs, start.elapsed())
         };
-        // The pipelines grow until they are long enough, which also warms up the servers.
-        let (mut depth, (mut costs, mut time)) = (1, run(1, 1));
-        while depth < DEPTH_MAX && time < 4 * ROUND {
-            let fitting = (PIPELINE_US / costs[0].cpu_us.max(costs[1].cpu_us)) as u64;
-            if fitting < 2 * depth {
+        // The rounds grow until they are long enough, which also warms up the servers.
+        let (mut copies, (mut trial, mut time)) = (1, run(1, true));
+        loop {
+            let fitting = (ROUND_US / trial[0].cpu_us.max(trial[1].cpu_us)) as u64;
+            let next = fitting.min(10 * copies).min(case.copies_max(size));
+            if next < 2 * copies || time > LONG_ROUND {
                 break;
             }
-            depth = fitting.min(10 * depth).min(DEPTH_MAX);
-            (costs, time) = run(1, depth);
+            (copies, (trial, time)) = (next, run(next, true));
         }
-        let pipelines = ROUND.div_duration_f64(time).ceil() as u64;
-        let rounds: Vec<_> = (0..rounds).map(|_| run(pipelines, depth).0).collect();
+        let with_log = |costs: [Cost; 2]| {
+            [0, 1].map(|at| Cost {
+                log_bytes: trial[at].log_bytes,
+                ..costs[at]
+            })
+        };
+        let rounds: Vec<_> = (0..rounds).map(|_| with_log(run(copies, false).0)).collect();
         Some(Row::new(case.family, case.line, amount, &rounds))
     }
 }
@@ -129,7 +132,7 @@ pub fn run(arguments: &Arguments) {
         servers.assert_all_commands_are_covered();
         for case in cases::data() {
             for target in [&servers.ours, &servers.valkey] {
-                Session::open(target, case, size).run(0, 1, 1);
+                Session::open(target, case, size).run(0..1, 1, false);
             }
         }
         let measure = |case| servers.measure(case, size, arguments.rounds);

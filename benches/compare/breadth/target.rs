@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -15,6 +16,9 @@ use crate::servers::call;
 
 /// The argument of the `PING` that ends each pipeline, so that no reply has to be parsed.
 const END: &str = "end-of-the-pipeline";
+
+/// A socket takes this much without a reader.
+const SOCKET_BYTES: usize = 32 << 10;
 
 pub struct Target {
     pub is_raftline: bool,
@@ -97,32 +101,32 @@ impl Session<'_> {
             session.supplied.insert(word, bytes);
         }
         if case.interface == "resp3" {
-            session.exchange(b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n".to_vec());
+            let words = [["HELLO", "3"], ["PING", END]].map(|words| words.map(String::from).into());
+            session.exchange(&session.encode(&words));
         }
         session
     }
 
-    /// Runs pipelines of `depth` copies, whose serial numbers start at `first`.
-    pub fn run(&mut self, first: u64, pipelines: u64, depth: u64) -> Cost {
-        let mut total = Cost::default();
-        let [_, errors] = self.counters();
-        for pipeline in 0..pipelines {
-            let instances: Vec<_> = (0..depth)
-                .map(|number| Instance {
-                    size: self.size,
-                    number,
-                    serial: first + pipeline * depth + number,
-                })
-                .collect();
-            for at in 0..self.stages.len() {
-                let cost = self.run_stage(at, &instances);
-                total.cpu_us += cost.cpu_us / (pipelines * depth) as f64;
-                total.log_bytes += cost.log_bytes / (pipelines * depth) as f64;
+    /// Runs each stage for all copies, in pipelines of `depth`. Asking for the log's size disturbs the CPU's caches.
+    pub fn run(&mut self, serials: Range<u64>, depth: usize, counts_log: bool) -> Cost {
+        let (mut total, size, [_, errors]) = (Cost::default(), self.size, self.counters());
+        let copies = (0..).zip(serials);
+        let copies = Vec::from_iter(copies.map(|(number, serial)| Instance { size, number, serial }));
+        for at in 0..self.stages.len() {
+            let is_measured = self.stages[at].is_measured;
+            let log_bytes = (is_measured && counts_log).then(|| self.counters()[0]);
+            let cpu_time = self.run_stage(at, &copies, depth);
+            if is_measured {
+                total.cpu_us += cpu_time.as_secs_f64() * 1e6 / copies.len() as f64;
             }
-            let keys: Vec<_> = instances.iter().map(|instance| instance.fill("$k", 0)).collect();
-            let words = ["DEL"].into_iter().chain(keys.iter().map(String::as_str));
-            call(&mut self.control, &words.collect::<Vec<_>>());
+            if let Some(before) = log_bytes {
+                // A snapshot shortens the log.
+                total.log_bytes += self.counters()[0].saturating_sub(before) as f64 / copies.len() as f64;
+            }
         }
+        let keys: Vec<_> = copies.iter().map(|copy| copy.fill("$k", 0)).collect();
+        let words = ["DEL"].into_iter().chain(keys.iter().map(String::as_str));
+        call(&mut self.control, &words.collect::<Vec<_>>());
         if self.counters()[1] > errors && self.case.family != "generated" {
             let (line, errors) = (self.case.line, self.info(&["errorstats"]));
             panic!("{line} failed on {}: {errors}", self.target.address);
@@ -130,29 +134,32 @@ impl Session<'_> {
         total
     }
 
-    fn run_stage(&mut self, at: usize, instances: &[Instance]) -> Cost {
+    /// Returns the server's CPU time.
+    fn run_stage(&mut self, at: usize, copies: &[Instance], depth: usize) -> Duration {
         let stage = &self.stages[at];
-        let (is_measured, has_own_connections) = (stage.is_measured, stage.has_own_connections);
-        let encode = |instance: &Instance| self.encode(&instance.commands(&stage.words));
-        let requests: Vec<_> = instances.iter().map(encode).collect();
-        while has_own_connections && self.others.len() < instances.len() {
+        let encode = |copy: &Instance| self.encode(&copy.commands(&stage.words));
+        let requests: Vec<_> = copies.iter().map(encode).collect();
+        if !stage.has_own_connections {
+            let end = self.encode(&[vec!["PING".into(), END.into()]]);
+            let pipelines = Vec::from_iter(
+                requests
+                    .chunks(depth)
+                    .map(|all| [all.concat(), end.clone()].concat()),
+            );
+            let before = self.settle();
+            pipelines.iter().for_each(|pipeline| self.exchange(pipeline));
+            return self.settle().saturating_sub(before);
+        }
+        while self.others.len() < copies.len() {
             let stream = connect(self.target.address);
             stream.set_nonblocking(true).unwrap();
             self.others.push(stream);
         }
-        let before = is_measured.then(|| (self.counters()[0], self.settle()));
-        match has_own_connections {
-            true => {
-                (self.others.iter().zip(&requests)).for_each(|(mut to, bytes)| to.write_all(bytes).unwrap())
-            }
-            false => self.exchange(requests.concat()),
+        let before = self.settle();
+        for (mut stream, request) in self.others.iter().zip(&requests) {
+            stream.write_all(request).unwrap();
         }
-        let after = self.settle();
-        before.map_or_else(Cost::default, |(log_bytes, cpu_time)| Cost {
-            cpu_us: after.saturating_sub(cpu_time).as_secs_f64() * 1e6,
-            // A snapshot shortens the log.
-            log_bytes: self.counters()[0].saturating_sub(log_bytes) as f64,
-        })
+        self.settle().saturating_sub(before)
     }
 
     fn encode(&self, commands: &[Vec<String>]) -> Vec<u8> {
@@ -175,11 +182,14 @@ impl Session<'_> {
     }
 
     /// Sends a pipeline, and discards its replies.
-    fn exchange(&mut self, mut requests: Vec<u8>) {
-        requests.extend(self.encode(&[vec!["PING".into(), END.into()]]));
+    fn exchange(&mut self, requests: &[u8]) {
         let mut stream = &self.main;
         thread::scope(|scope| {
-            scope.spawn(move || stream.write_all(&requests).unwrap());
+            // The server may stop reading until its replies are read.
+            match requests.len() {
+                ..SOCKET_BYTES => stream.write_all(requests).unwrap(),
+                _ => drop(scope.spawn(move || stream.write_all(requests).unwrap())),
+            }
             let mut tail = vec![];
             while !tail.trim_ascii_end().ends_with(END.as_bytes()) || !tail.ends_with(b"\n") {
                 let len = stream.read(&mut self.buffer).expect(self.case.line);
