@@ -21,6 +21,7 @@ pub mod rng;
 pub(crate) mod rope;
 pub(crate) mod sequence;
 pub(crate) mod slot;
+pub(crate) mod sort;
 pub(crate) mod text;
 pub(crate) mod tree;
 pub mod units;

@@ -5,8 +5,11 @@
 
 use std::ops::Range;
 
-use crate::base::defragment::{Defragmenter, Relocate};
+use arrayvec::ArrayVec;
 use triomphe::{Arc, UniqueArc};
+
+use super::run::Run;
+use crate::base::defragment::{Defragmenter, Relocate};
 
 /// The reference count that precedes the data.
 const HEADER_BYTES: usize = size_of::<usize>();
@@ -14,6 +17,9 @@ const HEADER_BYTES: usize = size_of::<usize>();
 /// A change moves half of its block, so these limits trade write time for memory.
 const MAX_BYTES: usize = 2048 - HEADER_BYTES;
 const MAX_ITEMS: usize = 256;
+
+/// A longer item is inserted as a block of its own.
+const SMALL_MAX_BYTES: usize = MAX_BYTES / 2;
 
 const CACHE_LINE_BYTES: usize = 64;
 
@@ -25,27 +31,29 @@ pub(super) struct Block {
     len: u32,
 }
 
-/// An item to insert.
+/// What to insert.
 #[derive(Clone, Copy)]
 pub(super) enum Item<'a> {
     New(&'a [u8]),
-    /// The new first or last item of the sequence. It starts a block instead of splitting a full one.
-    Pushed(&'a [u8]),
+    /// The new first or last items of the sequence. They start a block instead of splitting a full one, so several
+    /// must [fit](Block::fitting) into an empty one.
+    Pushed(Run<'a>),
     /// The item at this index of a block. If it is large, it is shared.
     Of(&'a Block, usize),
 }
 
 impl<'a> Item<'a> {
-    fn bytes(self) -> &'a [u8] {
+    fn run(self) -> Run<'a> {
         match self {
-            Item::New(bytes) | Item::Pushed(bytes) => bytes,
-            Item::Of(block, index) => block.item(index),
+            Item::New(bytes) => Run::one(bytes),
+            Item::Pushed(run) => run,
+            Item::Of(block, index) => Run::one(block.item(index)),
         }
     }
 
     fn to_block(self) -> Block {
         match self {
-            Item::New(bytes) | Item::Pushed(bytes) => Block::new(bytes, 1),
+            Item::New(_) | Item::Pushed(_) => Block::new(self.run()),
             Item::Of(block, index) => block.slice(index..index + 1),
         }
     }
@@ -58,6 +66,7 @@ fn capacity_for(bytes: usize) -> usize {
 }
 
 /// Copies `from` into `to` at this offset.
+#[inline]
 fn put(to: &mut [u8], at: usize, from: &[u8]) {
     if let Some(to) = to.get_mut(at..at + from.len()) {
         to.copy_from_slice(from);
@@ -74,43 +83,52 @@ fn is_below(item: &[u8], probe: &[u8]) -> bool {
 }
 
 impl Block {
-    fn new(data: &[u8], len: usize) -> Block {
+    fn new(run: Run<'_>) -> Block {
+        let buffer = match run.len {
+            0 => None,
+            1 => Some(run.items.into()),
+            _ => Some(join([run.items, run.offsets.as_flattened()], run.bytes())),
+        };
         Block {
-            buffer: (len > 0).then(|| data.into()),
-            bytes: data.len() as u32,
-            len: len as u32,
+            buffer,
+            bytes: run.bytes() as u32,
+            len: run.len as u32,
         }
     }
 
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.len as usize
     }
 
+    #[inline]
     pub(super) fn data(&self) -> &[u8] {
         let buffer = self.buffer.as_deref().unwrap_or_default();
         buffer.get(..self.bytes as usize).unwrap_or_default()
     }
 
-    fn parts(&self) -> (&[u8], &[[u8; 2]]) {
-        let data = self.data();
-        let (items, offsets) = data.split_at(data.len() - 2 * self.len().saturating_sub(1));
-        (items, offsets.as_chunks().0)
-    }
-
-    fn offset(&self, index: usize) -> usize {
-        let (items, offsets) = self.parts();
-        let stored = |at| {
-            offsets
-                .get(at)
-                .map_or(items.len(), |offset| u16::from_le_bytes(*offset).into())
-        };
-        index.checked_sub(1).map_or(0, stored)
+    #[inline]
+    pub(super) fn run(&self) -> Run<'_> {
+        let (data, len) = (self.data(), self.len());
+        let (items, offsets) = data.split_at(data.len() - 2 * len.saturating_sub(1));
+        let offsets = offsets.as_chunks().0;
+        Run { items, offsets, len }
     }
 
     #[inline]
     pub(super) fn item(&self, index: usize) -> &[u8] {
-        let span = self.offset(index)..self.offset(index + 1);
-        self.data().get(span).unwrap_or_default()
+        self.run().item(index)
+    }
+
+    /// How many of the first of these items it has capacity for.
+    pub(super) fn fitting(&self, items: &[impl AsRef<[u8]>]) -> usize {
+        let mut bytes = self.bytes();
+        let fits = |item_bytes: &usize| {
+            bytes += item_bytes + 2;
+            *item_bytes <= SMALL_MAX_BYTES && bytes <= MAX_BYTES
+        };
+        let lengths = items.iter().map(|item| item.as_ref().len());
+        lengths.take(MAX_ITEMS - self.len()).take_while(fits).count()
     }
 
     /// The size of the items and their offsets.
@@ -123,7 +141,7 @@ impl Block {
         // These loads miss the cache together. Those of the search would do so one after the other.
         let lines = self.data().iter().take(MAX_BYTES).step_by(CACHE_LINE_BYTES);
         std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
-        let (items, offsets) = self.parts();
+        let Run { items, offsets, .. } = self.run();
         let first_is_below = self.len > 0 && is_below(self.item(0), probe);
         let (mut low, mut size) = (0, offsets.len());
         while size > 0 {
@@ -146,17 +164,16 @@ impl Block {
         if range.len() == self.len() {
             self.clone()
         } else {
-            Block::concat(&[(self, range)])
+            Block::concat([(self.run(), range), (Run::default(), 0..0)])
         }
     }
 
     /// Replaces a range with an item or with nothing. Returns the blocks that follow this one if it had to be split.
     pub(super) fn splice(&mut self, range: Range<usize>, item: Option<Item<'_>>) -> Vec<Block> {
-        let bytes = item.map(Item::bytes);
-        let is_large =
-            self.bytes as usize > MAX_BYTES || bytes.is_some_and(|bytes| bytes.len() > MAX_BYTES / 2);
-        let starts_block = matches!(item, Some(Item::Pushed(bytes))
-            if self.len() == MAX_ITEMS || self.bytes as usize + bytes.len() + 2 > MAX_BYTES);
+        let new = item.map(Item::run).unwrap_or_default();
+        let is_large = self.bytes() > MAX_BYTES || new.len == 1 && new.bytes() > SMALL_MAX_BYTES;
+        let starts_block = matches!(item, Some(Item::Pushed(_)))
+            && (self.len() + new.len > MAX_ITEMS || self.bytes() + new.bytes() + 2 > MAX_BYTES);
         if is_large || starts_block || range.len() == self.len() {
             let kept = |range: Range<usize>| (!range.is_empty()).then(|| self.slice(range));
             let new = item.map(Item::to_block);
@@ -166,7 +183,7 @@ impl Block {
             *self = blocks.next().unwrap_or_default();
             return blocks.collect();
         }
-        self.edit(range, bytes);
+        self.edit(range, new);
         if self.bytes as usize <= MAX_BYTES && self.len() <= MAX_ITEMS {
             return Vec::new();
         }
@@ -177,31 +194,29 @@ impl Block {
     }
 
     /// Like [`Block::splice`], if some items remain and the result is shorter than `2 * MAX_BYTES`.
-    fn edit(&mut self, range: Range<usize>, item: Option<&[u8]>) {
-        let (start, end) = (self.offset(range.start), self.offset(range.end));
-        if let Some(new) = item.filter(|new| range.len() == 1 && new.len() == end - start)
+    fn edit(&mut self, range: Range<usize>, run: Run<'_>) {
+        let (old, new) = (self.run(), run.items);
+        let (start, end) = (old.offset(range.start), old.offset(range.end));
+        if (range.len(), run.len, new.len()) == (1, 1, end - start)
             && let Some(buffer) = self.buffer.as_mut().and_then(Arc::get_mut)
         {
             return put(buffer, start, new);
         }
-        let (old_items, old_offsets) = self.parts();
-        let (new, old_end) = (item.unwrap_or_default(), old_items.len());
-        let len = self.len() - range.len() + usize::from(item.is_some());
+        let old = self.run();
+        let (old_end, len) = (old.items.len(), old.len - range.len() + run.len);
         let shift = (start + new.len()).wrapping_sub(end) as u16;
 
         // The offsets of all items, including the first.
         let mut offsets = [[0; 2]; MAX_ITEMS + 2];
-        put(offsets.as_flattened_mut(), 2, old_offsets.as_flattened());
-        let after = range.start + usize::from(item.is_some());
-        offsets.copy_within(range.end..self.len(), after);
+        put(offsets.as_flattened_mut(), 2, old.offsets.as_flattened());
+        let after = range.start + run.len;
+        offsets.copy_within(range.end..old.len, after);
         for offset in offsets.get_mut(after..len).unwrap_or_default() {
             *offset = u16::from_le_bytes(*offset).wrapping_add(shift).to_le_bytes();
         }
-        put(
-            offsets.as_flattened_mut(),
-            2 * range.start,
-            &(start as u16).to_le_bytes(),
-        );
+        for (index, offset) in (0..run.len).zip(offsets.iter_mut().skip(range.start)) {
+            *offset = ((start + run.offset(index)) as u16).to_le_bytes();
+        }
         let offsets = offsets.get(1..len).unwrap_or_default().as_flattened();
 
         let new_end = old_end - (end - start) + new.len();
@@ -224,16 +239,25 @@ impl Block {
     pub(super) fn merged(&self, next: &Block) -> Option<Block> {
         let fits = self.bytes as usize + next.bytes as usize <= MAX_BYTES * 3 / 4
             && self.len() + next.len() <= MAX_ITEMS * 3 / 4;
-        fits.then(|| Block::concat(&[(self, 0..self.len()), (next, 0..next.len())]))
+        fits.then(|| Block::concat([(self.run(), 0..self.len()), (next.run(), 0..next.len())]))
     }
 
-    /// Callers pass less than `2 * MAX_BYTES`, so the offsets fit.
-    fn concat(runs: &[(&Block, Range<usize>)]) -> Block {
-        let mut packer = Packer::default();
-        for (block, range) in runs {
-            range.clone().for_each(|index| packer.append(block.item(index)));
+    /// Callers pass less than `2 * MAX_BYTES`, so the offsets fit, and from 1 to `MAX_ITEMS` items.
+    fn concat(runs: [(Run<'_>, Range<usize>); 2]) -> Block {
+        let (mut offsets, mut bytes) = (ArrayVec::<[u8; 2], MAX_ITEMS>::new(), 0);
+        let [first, second] = runs.map(|(run, range)| {
+            let (start, items) = (run.offset(range.start), run.span(range.clone()));
+            offsets.extend(range.map(|index| ((bytes + run.offset(index) - start) as u16).to_le_bytes()));
+            bytes += items.len();
+            items
+        });
+        let stored = offsets.get(1..).unwrap_or_default().as_flattened();
+        bytes += stored.len();
+        Block {
+            buffer: Some(join([first, second, stored], bytes)),
+            bytes: bytes as u32,
+            len: offsets.len() as u32,
         }
-        packer.take().unwrap_or_default()
     }
 }
 
@@ -252,32 +276,49 @@ pub(crate) fn join<const N: usize>(parts: [&[u8]; N], capacity: usize) -> Arc<[u
 #[derive(Debug, Default)]
 pub(super) struct Packer {
     items: Vec<u8>,
-    offsets: Vec<u8>,
+    offsets: Vec<[u8; 2]>,
     len: usize,
 }
 
 impl Packer {
     /// Returns the items so far if the new one does not fit beside them.
+    #[inline]
     pub(super) fn push(&mut self, item: &[u8]) -> Option<Block> {
-        let bytes = self.items.len() + self.offsets.len() + item.len() + 2;
+        let bytes = self.run().bytes() + item.len() + 2;
         let full = (bytes > MAX_BYTES || self.len == MAX_ITEMS).then(|| self.take());
         self.append(item);
         full.flatten()
     }
 
-    fn append(&mut self, item: &[u8]) {
+    /// The item must [fit](Block::fitting).
+    #[inline]
+    pub(super) fn append(&mut self, item: &[u8]) {
         if self.len > 0 {
-            self.offsets.extend((self.items.len() as u16).to_le_bytes());
+            self.offsets.push((self.items.len() as u16).to_le_bytes());
         }
         self.items.extend_from_slice(item);
         self.len += 1;
     }
 
+    #[inline]
+    pub(super) fn run(&self) -> Run<'_> {
+        Run {
+            items: &self.items,
+            offsets: &self.offsets,
+            len: self.len,
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.items.clear();
+        self.offsets.clear();
+        self.len = 0;
+    }
+
     /// Returns the items so far, if there are any.
     pub(super) fn take(&mut self) -> Option<Block> {
-        self.items.append(&mut self.offsets);
-        let block = Block::new(&self.items, std::mem::take(&mut self.len));
-        self.items.clear();
+        let block = Block::new(self.run());
+        self.clear();
         (block.len > 0).then_some(block)
     }
 }

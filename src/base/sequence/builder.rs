@@ -12,8 +12,11 @@ pub(crate) struct Builder {
 
 impl Builder {
     /// Appends an item.
+    #[inline]
     pub(crate) fn push(&mut self, item: &[u8]) {
-        self.leaves.extend(self.packer.push(item).map(Node::leaf));
+        if let Some(block) = self.packer.push(item) {
+            self.leaves.push(Node::leaf(block));
+        }
     }
 
     pub(crate) fn finish(mut self) -> Sequence {

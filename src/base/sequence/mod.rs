@@ -10,15 +10,17 @@
 mod block;
 mod builder;
 mod node;
+mod run;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::base::defragment::{Defragmenter, Relocate};
 pub(crate) use block::join;
-use block::{Block, Item};
+use block::{Block, Item, Packer};
 pub(crate) use builder::Builder;
 use node::Node;
+use run::Run;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sequence {
@@ -26,6 +28,7 @@ pub(crate) struct Sequence {
 }
 
 impl Sequence {
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.root.len()
     }
@@ -50,27 +53,59 @@ impl Sequence {
     }
 
     /// Iterates over the part of `range` that exists.
+    #[inline]
     pub(crate) fn range(&self, range: Range<usize>) -> Iter<'_> {
         Iter {
             root: &self.root,
             range: range.start..range.end.min(self.len()),
-            block: None,
+            run: Run::default(),
+            first: 0,
         }
+    }
+
+    /// The total length of the items in the part of `range` that exists, in O(1) per block.
+    pub(crate) fn content_bytes(&self, range: Range<usize>) -> usize {
+        self.root.content_bytes(range)
     }
 
     pub(crate) fn insert(&mut self, index: usize, item: impl AsRef<[u8]>) {
         let item = match index == 0 || index >= self.len() {
-            true => Item::Pushed(item.as_ref()),
+            true => Item::Pushed(Run::one(item.as_ref())),
             false => Item::New(item.as_ref()),
         };
         self.root.splice_root(index, 0, Some(item));
+    }
+
+    /// Inserts each item in turn at the front, or else at the back. It changes each block once.
+    pub(crate) fn push_all(&mut self, mut items: &[impl AsRef<[u8]>], at_front: bool) {
+        let mut packer = Packer::default();
+        while let Some(first) = items.first() {
+            let index = if at_front { 0 } else { self.len() };
+            let end = self.root.find(index.saturating_sub(1));
+            let count = match end.map_or(0, |(block, _)| block.fitting(items)) {
+                0 => Block::default().fitting(items).max(1),
+                count => count,
+            };
+            let (pushed, rest) = items.split_at(count);
+            items = rest;
+            if count == 1 {
+                self.insert(index, first);
+                continue;
+            }
+            packer.clear();
+            match at_front {
+                true => pushed.iter().rev().for_each(|item| packer.append(item.as_ref())),
+                false => pushed.iter().for_each(|item| packer.append(item.as_ref())),
+            }
+            self.root.splice_root(index, 0, Some(Item::Pushed(packer.run())));
+        }
     }
 
     pub(crate) fn replace(&mut self, index: usize, item: impl AsRef<[u8]>) {
         self.root.splice_root(index, 1, Some(Item::New(item.as_ref())));
     }
 
-    /// Removes the part of `range` that exists, in O(log n) per block.
+    /// Removes the part of `range` that exists. It drops the nodes within the range whole.
     pub(crate) fn remove(&mut self, range: Range<usize>) {
         let kept = self.len() - self.range(range.clone()).len();
         while self.len() > kept {
@@ -118,27 +153,25 @@ pub(crate) struct Iter<'a> {
     root: &'a Node,
     range: Range<usize>,
     /// The block that was read last, and the index of its first item.
-    block: Option<(&'a Block, usize)>,
+    run: Run<'a>,
+    first: usize,
 }
 
 impl<'a> Iter<'a> {
+    #[inline]
     fn read(&mut self, index: usize) -> Option<&'a [u8]> {
-        if self
-            .block
-            .is_none_or(|(block, first)| !(first..first + block.len()).contains(&index))
-        {
-            self.block = self
-                .root
-                .find(index)
-                .map(|(block, within)| (block, index - within));
+        if index.wrapping_sub(self.first) >= self.run.len {
+            let (block, within) = self.root.find(index)?;
+            (self.run, self.first) = (block.run(), index - within);
         }
-        self.block.map(|(block, first)| block.item(index - first))
+        Some(self.run.item(index - self.first))
     }
 }
 
 impl<'a> Iterator for Iter<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         self.range.next().and_then(|index| self.read(index))
     }
@@ -149,6 +182,7 @@ impl<'a> Iterator for Iter<'a> {
 }
 
 impl DoubleEndedIterator for Iter<'_> {
+    #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         self.range.next_back().and_then(|index| self.read(index))
     }
@@ -242,6 +276,44 @@ mod tests {
                 model.drain(range);
             }
             assert!(sequence.iter().eq(&model));
+        }
+    }
+
+    #[test]
+    fn pushes_and_removals_of_many_items_equal_those_of_a_vector() {
+        for longest in [1, 20, 300, 1500] {
+            let rng = &mut Rng::new(longest as u64);
+            let (mut sequence, mut model) = (Sequence::default(), Vec::new());
+            for step in 0..60 {
+                let (before, old) = (sequence.clone(), model.clone());
+                let count = 1 << below(rng, 12);
+                let (start, at_front) = (below(rng, model.len() + 1), rng.one_in(2));
+                let range = start..model.len().min(start + 4 * count);
+                let bytes: usize = model[range.clone()].iter().map(Vec::len).sum();
+                assert_eq!(sequence.content_bytes(start..start + 4 * count), bytes);
+                if step % 3 == 2 {
+                    sequence.remove(range.clone());
+                    model.drain(range);
+                } else {
+                    let mut items = Vec::from_iter((0..count).map(|_| any_item(rng, longest)));
+                    sequence.push_all(&items, at_front);
+                    let at = if at_front { 0 } else { model.len() };
+                    items[..if at_front { count } else { 0 }].reverse();
+                    model.splice(at..at, items);
+                }
+                assert!(sequence.iter().eq(&model) && before.iter().eq(&old));
+            }
+            sequence.remove(0..usize::MAX);
+            assert_eq!(sequence.blocks().count(), 0);
+        }
+    }
+
+    #[test]
+    fn pushing_a_few_items_at_a_time_fills_the_blocks() {
+        for at_front in [false, true] {
+            let mut sequence = Sequence::default();
+            (0..100).for_each(|_| sequence.push_all(&[[7; 100]; 11], at_front));
+            assert_eq!(sequence.blocks().count(), 1100 / 20);
         }
     }
 

@@ -1,9 +1,12 @@
 //! The nodes of a sequence's B+ tree. All leaves have the same depth, and only the root may be empty.
 
+use std::ops::Range;
+
 use triomphe::Arc;
 
 use super::block::{Block, Item};
 use crate::base::defragment::{Defragmenter, Relocate};
+use crate::base::sort::head;
 
 const CHILDREN_MAX: usize = 32;
 
@@ -22,22 +25,21 @@ enum Body {
     Branch(Arc<Vec<Node>>),
 }
 
-/// The first eight bytes, padded with zeros. Items with different heads are ordered like their heads.
-fn head(item: &[u8]) -> u64 {
-    let bytes = item.first_chunk().copied().unwrap_or_else(|| {
-        let mut bytes = [0; 8];
-        bytes.iter_mut().zip(item).for_each(|(to, byte)| *to = *byte);
-        bytes
-    });
-    u64::from_be_bytes(bytes)
-}
-
 fn total(nodes: &[Node]) -> usize {
     nodes.iter().map(Node::len).sum()
 }
 
-/// Returns the child that holds `index`, or else the last one, and the index within that child.
-fn locate(children: &[Node], mut index: usize) -> (usize, usize) {
+/// Returns the child that holds `index`, or else the last one, and the index within that child. `len` is their total.
+fn locate(children: &[Node], len: usize, mut index: usize) -> (usize, usize) {
+    if index > len / 2 {
+        let mut first = len;
+        for (at, child) in children.iter().enumerate().rev() {
+            first -= child.len;
+            if first <= index {
+                return (at, index - first);
+            }
+        }
+    }
     let mut at = 0;
     while let Some([child, _, ..]) = children.get(at..)
         && index >= child.len
@@ -88,6 +90,7 @@ impl Node {
         nodes.pop().unwrap_or_default()
     }
 
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -97,8 +100,24 @@ impl Node {
         match &self.body {
             Body::Leaf(block) => (index < block.len()).then_some((block, index)),
             Body::Branch(children) => {
-                let (at, index) = locate(children, index);
+                let (at, index) = locate(children, self.len, index);
                 children.get(at)?.find(index)
+            }
+        }
+    }
+
+    /// The total length of the items at those of these indexes that exist.
+    pub(super) fn content_bytes(&self, mut range: Range<usize>) -> usize {
+        match &self.body {
+            _ if range.start >= range.end.min(self.len) => 0,
+            Body::Leaf(block) => block.run().span(range).len(),
+            Body::Branch(children) => {
+                let of_child = |child: &Node| {
+                    let bytes = child.content_bytes(range.clone());
+                    range = range.start.saturating_sub(child.len)..range.end.saturating_sub(child.len);
+                    bytes
+                };
+                children.iter().map(of_child).sum()
             }
         }
     }
@@ -131,7 +150,7 @@ impl Node {
         }
     }
 
-    /// Removes up to `count` items at `index`, stopping at the end of their block, and inserts `new` there.
+    /// Removes up to `count` items at `index`, and inserts `new` there. It stops at the end of a node.
     pub(super) fn splice_root(&mut self, index: usize, count: usize, new: Option<Item<'_>>) {
         let mut siblings = self.splice(index, count, new);
         if !siblings.is_empty() {
@@ -154,7 +173,11 @@ impl Node {
             }
             Body::Branch(children) => {
                 let children = Arc::make_mut(children);
-                let (at, index) = locate(children, index);
+                let (at, index) = locate(children, self.len, index);
+                if new.is_none() && index == 0 && remove_whole(children, at, count) {
+                    (self.len, self.head) = self.body.summary();
+                    return Vec::new();
+                }
                 let Some(child) = children.get_mut(at) else {
                     return Vec::new();
                 };
@@ -189,6 +212,17 @@ impl Node {
             _ => None,
         }
     }
+}
+
+/// Removes the children from `at` on that hold only the next `count` items. Returns whether there were any.
+fn remove_whole(children: &mut Vec<Node>, at: usize, mut count: usize) -> bool {
+    let is_covered = |child: &&Node| count.checked_sub(child.len).map(|rest| count = rest).is_some();
+    let whole = children.iter().skip(at).take_while(is_covered).count();
+    if whole > 0 {
+        children.drain(at..at + whole);
+        rebalance(children, at, Vec::new());
+    }
+    whole > 0
 }
 
 /// Restores the size limits after the child at `at` changed and split off `added`. Returns the excess as a new branch.

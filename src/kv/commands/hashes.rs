@@ -306,8 +306,9 @@ impl ReadOp for HashValueLength {
 impl ReadOp for HashEntries {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let entries = live::entries(db.collection::<Hashes>(&self.key)?, db.time_ms(), budget)?;
-        let entries = entries.map(|(field, value)| Ok((budget.value(&field)?, budget.value(&value)?)));
-        entries.collect::<Result<Vec<_>, _>>().map(Reply::map)
+        budget.fill(Reply::map([]), entries, |budget, (field, value)| {
+            Ok([budget.value(&field)?, budget.value(&value)?])
+        })
     }
 }
 

@@ -235,9 +235,9 @@ impl ReadOp for SetCombine {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let mut members = Operands::sets(db, &self.keys)?.combine(self.operator, budget)?;
         tables::order_integers(&mut members);
-        budget
-            .values(members.into_iter().map(|(member, _)| member))
-            .map(Reply::set)
+        budget.fill(Reply::set([]), members.iter(), |budget, (member, _)| {
+            Ok([budget.value(member)?])
+        })
     }
 }
 
@@ -259,7 +259,7 @@ impl WriteOp for SetStore {
         members
             .iter()
             .try_for_each(|(member, _)| budget.insert(member, &[]))?;
-        let set = Table::from_distinct(members.iter().map(|(member, _)| &**member));
+        let set = Table::from_distinct(&members);
         let event = match self.operator {
             Operator::Union => "sunionstore",
             Operator::Intersection => "sinterstore",

@@ -29,7 +29,7 @@ use crate::kv::{
     SizeLimits, Store,
 };
 
-const VISIT_BYTES: usize = 64;
+pub(in crate::kv) const VISIT_BYTES: usize = 64;
 pub(in crate::kv) const LOOKUP_BYTES: u64 = 1024;
 
 /// The size of a reply's element besides its content, unless the reply may be large and forwarded.
@@ -108,6 +108,7 @@ pub(crate) struct Budget {
     is_exceeded: bool,
     /// See [`Budget::for_trial`].
     is_trial: bool,
+    is_for_single_read: bool,
     memory_limit: Option<NonZeroU64>,
     /// What remains of [`Budget::limit_allocation`].
     allocation_left: Option<u64>,
@@ -141,6 +142,7 @@ impl Budget {
             is_cached: false,
             is_exceeded: false,
             is_trial: false,
+            is_for_single_read: false,
             memory_limit: None,
             allocation_left: None,
             extension: None,
@@ -155,6 +157,7 @@ impl Budget {
     pub(crate) const fn for_trial(work: usize, reply: usize, seed: u64) -> Budget {
         Budget {
             is_trial: true,
+            is_for_single_read: true,
             ..Budget::new(work, reply, seed)
         }
     }
@@ -208,6 +211,7 @@ impl Budget {
         let reply = extension.map_or(READ_REPLY_MAX_BYTES, ExecutionBudget::read_bytes);
         Budget {
             extension,
+            is_for_single_read: true,
             ..Budget::new(READ_WORK_MAX, reply, seed)
         }
     }
@@ -260,6 +264,12 @@ impl Budget {
     /// Whether the reply is cached for `ONCE` or `SEQ`, which lowers its size limit.
     pub(in crate::kv) fn is_cached(&self) -> bool {
         self.is_cached
+    }
+
+    /// Whether only this node runs the command. Any other pays the prices of the feature level, even for work that it
+    /// avoids.
+    pub(in crate::kv) fn is_for_single_read(&self) -> bool {
+        self.is_for_single_read
     }
 
     /// Runs a command. One that fails has sent no elements, so it leaves the reply bytes to later steps.
@@ -398,6 +408,18 @@ impl Budget {
         self.spend(VISIT_BYTES + element.len())
     }
 
+    /// [Visits](Budget::visit) elements whose lengths add up to `bytes`. It reads them only if they exceed the budget.
+    pub(in crate::kv) fn visit_all(
+        &mut self,
+        bytes: usize,
+        mut elements: impl ExactSizeIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<(), Error> {
+        match (VISIT_BYTES * elements.len() + bytes) as u64 {
+            work if work <= self.work_max - self.work => self.pay(work),
+            _ => elements.try_for_each(|element| self.visit(element.as_ref())),
+        }
+    }
+
     /// Pays for searches by index.
     pub(in crate::kv) fn lookups(&mut self, count: usize) -> Result<(), Error> {
         self.pay(LOOKUP_BYTES.saturating_mul(count as u64))
@@ -522,6 +544,23 @@ impl Budget {
             replies.push(self.value(element.as_ref())?);
         }
         Ok(replies)
+    }
+
+    /// Appends `N` replies for each item to an empty aggregate, such as `Reply::map([])`.
+    pub(in crate::kv) fn fill<T, const N: usize>(
+        &mut self,
+        empty: Reply,
+        items: impl Iterator<Item = T>,
+        mut replies: impl FnMut(&mut Budget, T) -> Result<[Reply; N], Error>,
+    ) -> Result<Reply, Error> {
+        let mut list = self.list_for(1 + N * items.size_hint().0)?;
+        if let Reply::List(tag) = empty {
+            list.extend(tag);
+        }
+        for item in items {
+            list.extend(replies(self, item)?);
+        }
+        Ok(Reply::List(list))
     }
 
     pub(in crate::kv) fn score(&mut self, score: Score) -> Result<Reply, Error> {

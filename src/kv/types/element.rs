@@ -31,6 +31,7 @@ impl<'a> Element<'a> {
         Element(Repr::Decoded(start, digits))
     }
 
+    #[inline]
     pub(super) fn word(word: [u8; 8]) -> Element<'a> {
         let mut bytes = [0; DECODED_MAX_BYTES];
         let (start, end) = bytes.split_at_mut(DECODED_MAX_BYTES - word.len());
@@ -60,6 +61,7 @@ impl<'a> From<&'a [u8]> for Element<'a> {
 }
 
 impl Default for Element<'_> {
+    #[inline]
     fn default() -> Self {
         Element(Repr::Borrowed(&[]))
     }
@@ -97,6 +99,7 @@ impl PartialOrd for Element<'_> {
 }
 
 impl PartialEq for Element<'_> {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         **self == **other
     }

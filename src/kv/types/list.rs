@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::Element;
 use super::form::Form;
 use super::packed::{self, Edit, Layout, Packed};
 use super::shared::Shared;
 use super::summary::Summary;
+use super::{ELEMENT_BYTES, Element};
 use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::{Builder, Sequence};
 
@@ -49,6 +49,7 @@ impl List {
         list
     }
 
+    #[inline]
     pub(in crate::kv) fn len(&self) -> usize {
         match &self.0 {
             Form::Packed(packed) => packed.len(),
@@ -74,6 +75,14 @@ impl List {
         }
     }
 
+    /// The total length of the elements in the part of `range` that exists.
+    pub(in crate::kv) fn content_bytes(&self, range: Range<usize>) -> usize {
+        match &self.0 {
+            Form::Packed(_) => self.range(range).map(Element::len).sum(),
+            Form::Paged(paged) => paged.items.content_bytes(range),
+        }
+    }
+
     /// The index must be at most the length.
     pub(in crate::kv) fn insert(&mut self, index: usize, element: &[u8]) {
         let mut summary = self.summary();
@@ -82,19 +91,37 @@ impl List {
     }
 
     /// Inserts each element in turn at the front, or else at the back.
-    pub(in crate::kv) fn push_all(&mut self, elements: &[impl AsRef<[u8]>], at_front: bool) {
-        let elements = elements.iter().map(|element| Element::from(element.as_ref()));
-        if elements.len() > 1 {
-            let fits = match at_front {
-                true => self.insert_packed(0, elements.clone().rev()),
-                false => self.insert_packed(self.len(), elements.clone()),
-            };
-            if fits {
-                return;
-            }
-            self.unpack();
+    pub(in crate::kv) fn push_all(&mut self, pushed: &[impl AsRef<[u8]>], at_front: bool) {
+        let index = if at_front { 0 } else { self.len() };
+        let elements = pushed.iter().map(|element| Element::from(element.as_ref()));
+        if pushed.len() <= 1 {
+            return elements.for_each(|element| self.insert(index, &element));
         }
-        elements.for_each(|element| self.insert(if at_front { 0 } else { self.len() }, &element));
+        let fits = match at_front {
+            true => self.insert_packed(index, elements.clone().rev()),
+            false => self.insert_packed(index, elements.clone()),
+        };
+        if fits {
+            return;
+        }
+        self.unpack();
+        let added = match at_front {
+            true => self.contribution(index..index, elements.rev()),
+            false => self.contribution(index..index, elements),
+        };
+        if let Form::Paged(paged) = &mut self.0 {
+            let paged = &mut **paged;
+            paged.items.push_all(pushed, at_front);
+            paged.summary += added;
+        }
+    }
+
+    /// The index must exist.
+    pub(in crate::kv) fn replace(&mut self, index: usize, element: &[u8]) {
+        let (range, mut summary) = (index..index + 1, self.summary());
+        summary -= self.contribution(range.clone(), self.range(range.clone()));
+        summary += self.contribution(range.clone(), [element.into()].into_iter());
+        self.splice(range, Some(element), summary);
     }
 
     /// Returns `false`, and changes nothing, if the list is paged or has to be.
@@ -129,11 +156,22 @@ impl List {
         });
         match changed {
             Some(changed) => self.0 = Form::Packed(changed),
-            None => indexes
-                .iter()
-                .rev()
-                .for_each(|&index| self.remove(index..index + 1)),
+            None => packed::runs(indexes).rev().for_each(|run| self.remove(run)),
         }
+    }
+
+    /// Removes all but this range, which must exist. It hashes the elements that go, or those that stay if that is less.
+    pub(in crate::kv) fn trim(&mut self, kept: Range<usize>) {
+        let removed = [kept.end..self.len(), 0..kept.start];
+        let size = || self.content_bytes(kept.clone()) + kept.len() * ELEMENT_BYTES;
+        if 2 * kept.len() >= self.len() || 2 * size() >= self.summary().bytes {
+            return removed.into_iter().for_each(|range| self.remove(range));
+        }
+        let summary = Chain::default().extended(self.range(kept)).summary;
+        for range in removed.into_iter().filter(|range| !range.is_empty()) {
+            self.splice(range, None, summary);
+        }
+        self.pack_if_shrunk();
     }
 
     /// Removes the part of `range` that exists.
@@ -145,7 +183,11 @@ impl List {
         let mut summary = self.summary();
         summary -= self.contribution(range.clone(), self.range(range.clone()));
         self.splice(range, None, summary);
-        if packed::is_far_below_limits(self.len(), summary.bytes)
+        self.pack_if_shrunk();
+    }
+
+    fn pack_if_shrunk(&mut self) {
+        if packed::is_far_below_limits(self.len(), self.summary().bytes)
             && let Form::Paged(paged) = &mut self.0
             && std::mem::take(&mut paged.was_large)
         {
@@ -153,7 +195,7 @@ impl List {
         }
     }
 
-    /// Inserts an element at the start of the range, or else removes the range. `summary` is that of the result.
+    /// Replaces a range with nothing, or up to one element with a new one. `summary` is that of the result.
     fn splice(&mut self, range: Range<usize>, new: Option<&[u8]>, summary: Summary) {
         if let Form::Packed(packed) = &self.0 {
             let entry = new.map(|element| (element, [].as_slice()));
@@ -166,7 +208,8 @@ impl List {
             let paged = &mut **paged;
             paged.was_large |= paged.items.len() > packed::LEN_MAX;
             match new {
-                Some(element) => paged.items.insert(range.start, element),
+                Some(element) if range.is_empty() => paged.items.insert(range.start, element),
+                Some(element) => paged.items.replace(range.start, element),
                 None => paged.items.remove(range),
             }
             paged.summary = summary;
@@ -213,16 +256,13 @@ impl List {
     /// What `elements` add to the summary when they stand between the neighbours of `gap`.
     fn contribution<'a>(&self, gap: Range<usize>, elements: impl Iterator<Item = Element<'a>>) -> Summary {
         let before = gap.start.checked_sub(1).and_then(|index| self.get(index));
-        let (mut sum, mut previous) = (Summary::default(), before);
-        for element in elements {
-            sum += Summary::element(element.len(), xxh3_64(&element));
-            sum += link(previous.replace(element).as_deref(), &element);
-        }
+        let start = before.map_or_else(Chain::default, |before| Chain::after(&before));
+        let Chain { mut summary, seed } = start.extended(elements);
         if let Some(after) = self.get(gap.end) {
-            sum += link(previous.as_deref(), &after);
-            sum -= link(before.as_deref(), &after);
+            summary += link(seed, &after);
+            summary -= link(start.seed, &after);
         }
-        sum
+        summary
     }
 
     pub(super) fn packed(&self) -> Option<&Packed> {
@@ -247,33 +287,76 @@ impl Paged {
 #[derive(Default)]
 pub(in crate::kv) struct ListBuilder {
     items: Builder,
-    summary: Summary,
-    /// What a link covers of the last element.
-    last: Option<Vec<u8>>,
+    chain: Chain,
 }
 
 impl ListBuilder {
     pub(in crate::kv) fn push(&mut self, element: &[u8]) {
         self.items.push(element);
-        self.summary += Summary::element(element.len(), xxh3_64(element));
-        self.summary += link(self.last.as_deref(), element);
-        let covered: &[u8] = element.get(..LINK_BYTES).unwrap_or(element);
-        covered.clone_into(self.last.get_or_insert_default());
+        self.chain.push(element);
     }
 
     pub(in crate::kv) fn finish(self) -> List {
         let paged = Paged {
             items: self.items.finish(),
-            summary: self.summary,
+            summary: self.chain.summary,
             was_large: false,
         };
         List(Form::Paged(paged.into()))
     }
 }
 
-fn link(previous: Option<&[u8]>, next: &[u8]) -> Summary {
-    let hash = |element: &[u8], seed| xxh3_64_with_seed(element.get(..LINK_BYTES).unwrap_or(element), seed);
-    let digest = hash(next, previous.map_or(1, |previous| hash(previous, 0)));
+/// The summary of consecutive elements, each with the link that leads to it.
+#[derive(Clone, Copy)]
+struct Chain {
+    summary: Summary,
+    /// For the next link: the hash of what it covers of the last element.
+    seed: u64,
+}
+
+impl Default for Chain {
+    /// At the front of a list.
+    fn default() -> Chain {
+        Chain {
+            summary: Summary::default(),
+            seed: 1,
+        }
+    }
+}
+
+impl Chain {
+    fn after(element: &[u8]) -> Chain {
+        Chain {
+            summary: Summary::default(),
+            seed: xxh3_64(linked_part(element)),
+        }
+    }
+
+    #[inline]
+    fn push(&mut self, element: &[u8]) {
+        let hash = xxh3_64(element);
+        self.summary += Summary::element(element.len(), hash);
+        self.summary += link(self.seed, element);
+        self.seed = match element.len() {
+            ..=LINK_BYTES => hash,
+            _ => Chain::after(element).seed,
+        };
+    }
+
+    fn extended<'a>(mut self, elements: impl Iterator<Item = Element<'a>>) -> Chain {
+        elements.for_each(|element| self.push(&element));
+        self
+    }
+}
+
+#[inline]
+fn linked_part(element: &[u8]) -> &[u8] {
+    element.get(..LINK_BYTES).unwrap_or(element)
+}
+
+#[inline]
+fn link(seed: u64, next: &[u8]) -> Summary {
+    let digest = xxh3_64_with_seed(linked_part(next), seed);
     Summary { bytes: 0, digest }
 }
 
@@ -286,5 +369,69 @@ impl Relocate for List {
 impl Relocate for Paged {
     fn relocate(&mut self, pass: &mut Defragmenter) {
         self.items.relocate(pass);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::rng::Rng;
+
+    /// The summary as released versions define it.
+    fn expected(elements: &[Vec<u8>]) -> Summary {
+        let hash = |element: &[u8], seed| xxh3_64_with_seed(&element[..element.len().min(128)], seed);
+        let mut summary = Summary::default();
+        for (index, element) in elements.iter().enumerate() {
+            let seed = index.checked_sub(1).map_or(1, |index| hash(&elements[index], 0));
+            summary += Summary::element(element.len(), xxh3_64(element).wrapping_add(hash(element, seed)));
+        }
+        summary
+    }
+
+    #[test]
+    fn changes_in_bulk_keep_the_summary_of_the_elements() {
+        for lengths in [0..4, 126..131, 0..1500] {
+            let (rng, mut list, mut model) = (&mut Rng::new(lengths.end), List::default(), Vec::new());
+            for step in 0..100 {
+                let count = 1 << rng.below(9);
+                let mut element = |_| {
+                    let len = lengths.start + rng.below(lengths.end - lengths.start);
+                    vec![b'0' + rng.below(20) as u8; len as usize]
+                };
+                let new = Vec::from_iter((0..count).map(&mut element));
+                let mut ends = [0; 2].map(|_| rng.below(model.len() as u64 + 1) as usize);
+                ends.sort_unstable();
+                let [start, end] = ends;
+                match step % 5 {
+                    0 => {
+                        list.push_all(&new, false);
+                        model.extend(new);
+                    }
+                    1 => {
+                        list.push_all(&new, true);
+                        model.splice(0..0, new.into_iter().rev());
+                    }
+                    2 if start < end => {
+                        list.replace(start, &new[0]);
+                        model[start] = new[0].clone();
+                    }
+                    3 => {
+                        let indexes = Vec::from_iter((start..end).filter(|_| rng.one_in(2)));
+                        list.remove_all(&indexes);
+                        indexes.iter().rev().for_each(|index| drop(model.remove(*index)));
+                    }
+                    _ => {
+                        list.trim(start..end);
+                        model = model[start..end].to_vec();
+                    }
+                }
+                assert!(
+                    list.range(0..usize::MAX)
+                        .map(|element| element.to_vec())
+                        .eq(model.clone())
+                );
+                assert_eq!(list.summary(), expected(&model), "step {step}");
+            }
+        }
     }
 }

@@ -18,6 +18,7 @@ impl Score {
     pub(in crate::kv) const BYTES: usize = 8;
 
     /// Returns `None` for NaN.
+    #[inline]
     pub(in crate::kv) fn new(value: f64) -> Option<Score> {
         let bits = value.to_bits();
         (!value.is_nan()).then_some(Score(if value < 0.0 { !bits } else { bits | SIGN }))
@@ -42,6 +43,7 @@ impl Score {
         Score::new(value).filter(|_| !is_out_of_range)
     }
 
+    #[inline]
     pub(crate) fn get(self) -> f64 {
         f64::from_bits(if self.0 & SIGN == 0 {
             !self.0
@@ -50,7 +52,14 @@ impl Score {
         })
     }
 
+    /// A number with the same order.
+    #[inline]
+    pub(in crate::kv) fn ordinal(self) -> u64 {
+        self.0
+    }
+
     /// An encoding whose byte order is the numeric order.
+    #[inline]
     pub(in crate::kv) fn to_bytes(self) -> [u8; Score::BYTES] {
         self.0.to_be_bytes()
     }
@@ -60,6 +69,7 @@ impl Score {
         (self.0 + 1).to_be_bytes()
     }
 
+    #[inline]
     pub(in crate::kv) fn from_bytes(bytes: &[u8]) -> Option<Score> {
         let score = Score(u64::from_be_bytes(bytes.try_into().ok()?));
         Score::new(score.get()).filter(|valid| *valid == score)

@@ -21,7 +21,7 @@ impl Default for SortedSet {
 
 impl SortedSet {
     /// The set that results from inserting these members in order. They must differ.
-    pub(in crate::kv) fn from_distinct(members: Vec<Scored<'_>>) -> SortedSet {
+    pub(in crate::kv) fn from_distinct(members: &[Scored<'_>]) -> SortedSet {
         SortedSet(Table::from_distinct_scored(members))
     }
 
@@ -48,14 +48,27 @@ impl SortedSet {
         self.0.rank((member, &score.to_bytes()))
     }
 
+    /// The score of all members, if they have the same.
+    pub(in crate::kv) fn common_score(&self) -> Option<Score> {
+        let mut scores = self.range(0..self.len()).map(|(_, score)| score);
+        let first = scores.next()?;
+        scores
+            .next_back()
+            .is_none_or(|last| last == first)
+            .then_some(first)
+    }
+
     /// The number of members with at most this score.
     pub(in crate::kv) fn rank_after(&self, score: Score) -> usize {
         self.0.rank((&[], &score.upper_bound()))
     }
 
-    pub(in crate::kv) fn range(&self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = Scored<'_>> {
+    pub(in crate::kv) fn range(
+        &self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = Scored<'_>> + ExactSizeIterator {
         let entries = self.0.ranked(ranks);
-        entries.filter_map(|(member, score)| Some((member, Score::from_bytes(&score)?)))
+        entries.map(|(member, score)| (member, Score::from_bytes(&score).unwrap_or_default()))
     }
 
     /// Returns whether the member is new.
@@ -111,12 +124,9 @@ mod tests {
         let names: Vec<_> = (0..60)
             .map(|n| vec![n; if n < 10 { 1 } else { 10_000 }])
             .collect();
-        let before = SortedSet::from_distinct(
-            names
-                .iter()
-                .map(|name| (name[..].into(), Score::default()))
-                .collect(),
-        );
+        let before = SortedSet::from_distinct(&Vec::from_iter(
+            names.iter().map(|name| (name[..].into(), Score::default())),
+        ));
         let mut after = before.clone();
         after.remove_range(0..10);
         assert!(before.0.unshared_bytes(&after.0) < 10_000);
@@ -143,7 +153,7 @@ mod tests {
             for (member, score) in &members {
                 single.insert(member, *score);
             }
-            let mut bulk = SortedSet::from_distinct(members);
+            let mut bulk = SortedSet::from_distinct(&members);
             assert_same(&bulk, &single);
             while bulk.len() > 1 {
                 let start = rng.below(bulk.len() as u64 / 2) as usize;

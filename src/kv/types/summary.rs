@@ -12,6 +12,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
+    #[inline]
     pub(super) fn element(content_bytes: usize, digest: u64) -> Summary {
         Summary {
             bytes: content_bytes + ELEMENT_BYTES,
@@ -21,6 +22,7 @@ impl Summary {
 }
 
 impl AddAssign for Summary {
+    #[inline]
     fn add_assign(&mut self, other: Summary) {
         self.bytes += other.bytes;
         self.digest = self.digest.wrapping_add(other.digest);
@@ -28,6 +30,7 @@ impl AddAssign for Summary {
 }
 
 impl SubAssign for Summary {
+    #[inline]
     fn sub_assign(&mut self, other: Summary) {
         self.bytes -= other.bytes;
         self.digest = self.digest.wrapping_sub(other.digest);

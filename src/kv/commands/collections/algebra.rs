@@ -1,12 +1,14 @@
 //! Union, intersection and difference of sets and sorted sets. The members of a set have the score 1.
 
 use super::prelude::*;
+use crate::base::sort::sorted;
+use crate::kv::ops::budget::{LOOKUP_BYTES, VISIT_BYTES};
 
 /// A union of up to this many members is in byte order. Level 2 depends on that, and allows no more.
 const SORTED_UNION_MAX: usize = 256 << 10;
 
-/// The most operands that are decoded for their lookups, which no budget covers.
-const DECODED_MAX: usize = 8;
+/// The most operands that get a finder. One may decode its table, which no budget covers.
+const FINDERS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operator {
@@ -42,6 +44,7 @@ enum_field!(Aggregate, "unknown aggregate"; 0 => Sum, 1 => Min, 2 => Max);
 
 impl Aggregate {
     /// As in Redis, a sum that is NaN becomes 0, and the minimum and maximum ignore NaN.
+    #[inline]
     fn apply(self, total: Score, next: f64) -> Score {
         let result = match self {
             Aggregate::Sum => total.get() + next,
@@ -58,6 +61,7 @@ struct Operand<'a> {
 }
 
 impl<'a> Operand<'a> {
+    #[inline]
     fn weighted(&self, value: &[u8]) -> f64 {
         self.weight * Score::from_bytes(value).map_or(1.0, Score::get)
     }
@@ -109,11 +113,14 @@ impl<'a> Operands<'a> {
         operator: Operator,
         budget: &mut Budget,
     ) -> Result<Vec<Scored<'a>>, Error> {
+        let mut members = Vec::new();
+        let keep = |scored| members.push(scored);
         match operator {
-            Operator::Union => self.smallest_first().union(budget),
-            Operator::Intersection => self.smallest_first().filter(true, 0, budget),
-            Operator::Difference => self.filter(false, 0, budget),
-        }
+            Operator::Union => return self.smallest_first().union(budget),
+            Operator::Intersection => self.smallest_first().filter(true, 0, budget, keep)?,
+            Operator::Difference => self.filter(false, 0, budget, keep)?,
+        };
+        Ok(members)
     }
 
     /// The size of the intersection, up to `limit` unless that is 0.
@@ -122,7 +129,9 @@ impl<'a> Operands<'a> {
         limit: u64,
         budget: &mut Budget,
     ) -> Result<Reply, Error> {
-        Ok(integer(self.smallest_first().filter(true, limit, budget)?.len()))
+        self.smallest_first()
+            .filter(true, limit, budget, drop)
+            .map(integer)
     }
 
     /// This is also the order in which Redis adds scores, which affects rounding.
@@ -133,70 +142,81 @@ impl<'a> Operands<'a> {
 
     fn union(&self, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
         let mut members = Vec::new();
-        for (member, score) in self.operands.iter().flat_map(Operand::members) {
-            budget.lookup(&member)?;
-            budget.check_temporary(members.len(), MEMBER_BYTES)?;
-            members.push((member, score));
-        }
-        if members.len() <= SORTED_UNION_MAX {
-            members.sort_by(|(left, _), (right, _)| (**left).cmp(right));
-        } else {
-            members = in_table_order(members);
-        }
-        members.dedup_by(|(next, score), (member, total)| {
-            let is_duplicate = next == member;
-            if is_duplicate {
-                *total = self.aggregate.apply(*total, score.get());
+        budget.foresee(
+            self.operands
+                .iter()
+                .map(|operand| operand.table.len() as u64 * LOOKUP_BYTES)
+                .sum(),
+        )?;
+        for operand in &self.operands {
+            for (member, score) in operand.members() {
+                budget.lookup(&member)?;
+                budget.check_temporary(members.len(), MEMBER_BYTES)?;
+                members.push((member, score));
             }
-            is_duplicate
-        });
-        Ok(members)
+        }
+        // The budget does not cover spare capacity beside the other vectors.
+        members.shrink_to_fit();
+        let order = match members.len() <= SORTED_UNION_MAX {
+            true => sorted(&members, |_| 0, |(member, _)| member),
+            false => Table::sorted(&members),
+        };
+        let mut union = Vec::<Scored<'a>>::with_capacity(members.len());
+        for &(next, score) in order {
+            match union.last_mut() {
+                Some((member, total)) if *member == next => {
+                    *total = self.aggregate.apply(*total, score.get())
+                }
+                _ => union.push((next, score)),
+            }
+        }
+        Ok(union)
     }
 
-    /// Keeps the members of the first operand that are in all others, or in none.
-    fn filter(&self, in_all: bool, limit: u64, budget: &mut Budget) -> Result<Vec<Scored<'a>>, Error> {
-        let mut members = Vec::new();
-        let count = self.operands.first().map_or(0, |first| first.table.len());
-        let others = self.operands.iter().skip(1);
-        let getters = Vec::from_iter(
-            others
-                .clone()
-                .take(DECODED_MAX)
-                .map(|other| other.table.getter(count)),
-        );
-        'members: for (member, mut score) in self.operands.iter().take(1).flat_map(Operand::members) {
+    /// Passes the members of the first operand that are in all others, or in none, to `keep`. Returns their number.
+    fn filter(
+        &self,
+        in_all: bool,
+        limit: u64,
+        budget: &mut Budget,
+        mut keep: impl FnMut(Scored<'a>),
+    ) -> Result<usize, Error> {
+        /// The members that are expected to be examined for each one within the limit.
+        const TRIES: usize = 8;
+        let Some((first, others)) = self.operands.split_first() else {
+            return Ok(0);
+        };
+        let limit = if limit == 0 { usize::MAX } else { to_usize(limit) };
+        let (count, mut kept) = (first.table.len().min(limit.saturating_mul(TRIES)), 0);
+        let price = if others.is_empty() {
+            VISIT_BYTES as u64
+        } else {
+            LOOKUP_BYTES
+        };
+        budget.foresee(first.table.len().min(limit) as u64 * price)?;
+        let finders = others.iter().take(FINDERS_MAX);
+        let mut finders = Vec::from_iter(finders.map(|other| other.table.finder(first.table, count)));
+        'members: for (member, mut score) in first.members() {
             budget.visit(&member)?;
-            for (n, other) in others.clone().enumerate() {
+            for (n, other) in others.iter().enumerate() {
                 budget.lookup(&member)?;
-                let value = getters
-                    .get(n)
-                    .map_or_else(|| other.table.get(&member), |get| get(&member));
+                let value =
+                    (finders.get_mut(n)).map_or_else(|| other.table.get(&member), |it| it.get(&member));
                 match (value, in_all) {
                     (Some(value), true) => score = self.aggregate.apply(score, other.weighted(&value)),
                     (None, false) => {}
                     _ => continue 'members,
                 }
             }
-            budget.check_temporary(members.len(), MEMBER_BYTES)?;
-            members.push((member, score));
-            if members.len() as u64 == limit {
+            budget.check_temporary(kept, MEMBER_BYTES)?;
+            keep((member, score));
+            kept += 1;
+            if kept == limit {
                 break;
             }
         }
-        Ok(members)
+        Ok(kept)
     }
-}
-
-/// Sorts members as a large table does, and keeps equal ones in order. Each operand is a sorted run already.
-fn in_table_order(mut members: Vec<Scored<'_>>) -> Vec<Scored<'_>> {
-    // The budget does not cover spare capacity beside the second vector.
-    members.shrink_to_fit();
-    let mut hashed: Vec<_> = members
-        .into_iter()
-        .map(|scored| (Table::hash(&scored.0), scored))
-        .collect();
-    hashed.sort_by_key(|&(hash, (member, _))| (hash, member.len(), member));
-    hashed.into_iter().map(|(_, scored)| scored).collect()
 }
 
 /// Splits the keys of a `…STORE` command into its destination and its sources.

@@ -34,19 +34,31 @@ impl End {
     }
 
     /// Iterates from this end.
-    pub(in crate::kv::commands) fn iterate<I: DoubleEndedIterator>(
-        self,
-        mut items: I,
-    ) -> impl Iterator<Item = I::Item> {
-        std::iter::from_fn(move || {
-            if self == End::Front {
-                items.next()
-            } else {
-                items.next_back()
-            }
-        })
+    pub(in crate::kv::commands) fn iterate<I: DoubleEndedIterator>(self, items: I) -> FromEnd<I> {
+        FromEnd(self, items)
     }
 }
+
+/// See [`End::iterate`].
+pub(in crate::kv::commands) struct FromEnd<I>(End, I);
+
+impl<I: DoubleEndedIterator> Iterator for FromEnd<I> {
+    type Item = I::Item;
+
+    #[inline]
+    fn next(&mut self) -> Option<I::Item> {
+        match self.0 {
+            End::Front => self.1.next(),
+            End::Back => self.1.next_back(),
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.1.size_hint()
+    }
+}
+
+impl<I: DoubleEndedIterator + ExactSizeIterator> ExactSizeIterator for FromEnd<I> {}
 
 /// Converts Redis's inclusive indexes, which count from the back if negative.
 pub(in crate::kv::commands) fn index_range(start: i64, stop: i64, len: usize) -> Range<usize> {

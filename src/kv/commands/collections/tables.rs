@@ -94,11 +94,11 @@ impl ReadOp for TableMultiGet {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let table = self.kind.table(db, &self.key)?;
         budget.lookups(self.names.len())?;
-        let replies = self.names.iter().map(|name| {
-            self.kind
-                .reply(table.get_at(name, db.time_ms()).as_deref(), budget)
-        });
-        replies.collect::<Result<_, _>>().map(Reply::List)
+        budget.fill(Reply::List(Vec::new()), self.names.iter(), |budget, name| {
+            Ok([self
+                .kind
+                .reply(table.get_at(name, db.time_ms()).as_deref(), budget)?])
+        })
     }
 }
 
@@ -190,13 +190,15 @@ impl TableScan {
         let has_due_fields = table.due_len(db.time_ms()) > 0;
         let pattern = self.pattern.as_deref().unwrap_or(b"*");
         budget.spend(STEP_BYTES * pattern.len())?;
-        let (glob, mut replies) = (Glob::new(pattern), Vec::new());
+        let (glob, mut replies) = (self.pattern.as_deref().map(Glob::new), Vec::new());
         for (name, value) in entries {
             let (name, value) = (&*name, &*value);
             budget.visit(name)?;
             budget.spend((STEP_BYTES * name.len()).saturating_mul(pattern.len()))?;
             budget.spend(usize::from(has_due_fields) * live::PASS_BYTES)?;
-            if !glob.matches(name) || has_due_fields && table.is_due(name, db.time_ms()) {
+            if glob.as_ref().is_some_and(|glob| !glob.matches(name))
+                || has_due_fields && table.is_due(name, db.time_ms())
+            {
                 continue;
             }
             replies.push(budget.value(name)?);
@@ -258,13 +260,9 @@ impl ReadOp for TableSample {
         if !self.with_values {
             return budget.values(names).map(Reply::List);
         }
-        let pair =
-            |(name, value): &Entry<'_>| Ok((budget.value(name)?, self.kind.reply(Some(&**value), budget)?));
-        entries
-            .iter()
-            .map(pair)
-            .collect::<Result<Vec<_>, _>>()
-            .map(Reply::pairs)
+        budget.fill(Reply::pairs([]), entries.iter(), |budget, (name, value)| {
+            Ok([budget.value(name)?, self.kind.reply(Some(&**value), budget)?])
+        })
     }
 }
 
@@ -282,7 +280,7 @@ impl TableSample {
         let ranks = if repeats {
             (0..wanted).map(|_| rng.below(len as u64) as usize).collect()
         } else if wanted < len {
-            distinct_below(len, wanted, rng).collect()
+            distinct_below(len, wanted, rng)
         } else {
             return live::entries(table, time_ms, budget).map(Iterator::collect);
         };
@@ -303,18 +301,28 @@ pub(in crate::kv::commands) fn pick_distinct<'a>(
         return Ok(table.iter().collect());
     }
     Ok(distinct_below(table.len(), count, rng)
+        .into_iter()
         .map(|index| table.nth(index))
         .collect())
 }
 
-/// Picks `count` of `len` indexes, with a Fisher-Yates shuffle that stores only the displaced ones.
-fn distinct_below(len: usize, count: usize, mut rng: Rng) -> impl Iterator<Item = usize> {
+/// Picks `count` of `len` indexes, with a Fisher-Yates shuffle. If they are few, it stores only the displaced ones.
+fn distinct_below(len: usize, count: usize, mut rng: Rng) -> Vec<usize> {
+    /// An array of up to this many indexes for each pick takes no more memory than the map.
+    const DENSE_FACTOR: usize = 4;
+    let draws = (0..count).map(|next| (next, next + rng.below((len - next) as u64) as usize));
+    if len / DENSE_FACTOR < count {
+        let mut indexes = Vec::from_iter(0..len);
+        draws.for_each(|(next, drawn)| indexes.swap(next, drawn));
+        indexes.truncate(count);
+        indexes.shrink_to_fit();
+        return indexes;
+    }
     let mut displaced = BTreeMap::new();
-    (0..count).map(move |next| {
-        let drawn = next + rng.below((len - next) as u64) as usize;
+    Vec::from_iter(draws.map(|(next, drawn)| {
         let replacement = displaced.get(&next).copied().unwrap_or(next);
         displaced.insert(drawn, replacement).unwrap_or(drawn)
-    })
+    }))
 }
 
 /// Sets fields, which lose their expiries. Returns the number of new ones.
@@ -337,7 +345,9 @@ pub(in crate::kv::commands) fn remove<'a, F: Family<Data = Table>>(
     let table = db.collection::<F>(key)?;
     for name in names.clone() {
         budget.lookup(name)?;
-        budget.spend(table.get(name).map_or(0, Element::len))?;
+        if F::EVENTS == Hashes::EVENTS {
+            budget.spend(table.get(name).map_or(0, Element::len))?;
+        }
     }
     if table.due_len(db.read().time_ms()) > 0 {
         db.expire_fields(key, names.clone());

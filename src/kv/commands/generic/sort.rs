@@ -2,9 +2,11 @@
 
 use std::borrow::Cow;
 
+use crate::base::sort::sorted;
 use crate::kv::commands::collections::prelude::*;
 use crate::kv::keyspace::Record;
 use crate::kv::legacy::rules;
+use crate::kv::types::ELEMENT_BYTES;
 use crate::kv::{Text, Used};
 
 impl<A: Parsed> CommandSpec<A> {
@@ -131,50 +133,62 @@ impl Options {
         if has_pattern { Scope::AllKeys } else { named }
     }
 
-    fn evaluate<'a>(
-        &self,
-        db: Db<'a>,
-        key: &[u8],
-        budget: &mut Budget,
-    ) -> Result<Vec<Option<Cow<'a, [u8]>>>, Error> {
+    fn evaluate<'a>(&self, db: Db<'a>, key: &[u8], budget: &mut Budget) -> Result<Vec<Found<'a>>, Error> {
         if db.store().shard().is_some() && matches!(self.widen(Scope::Internal), Scope::AllKeys) {
             return Err(err("patterns in SORT are not allowed in cluster mode"));
         }
         let Some(collection) = db.any_collection(key)? else {
             return Ok(Vec::new());
         };
-        let elements: Box<dyn Iterator<Item = Element<'a>> + 'a> = match collection {
-            Collection::Hash(_) | Collection::Stream(_) => return Err(wrong_type()),
-            Collection::List(list) => Box::new(list.range(0..list.len())),
-            Collection::Set(set) => Box::new(set.iter().map(|(member, _)| member)),
-            Collection::SortedSet(set) => Box::new(set.range(0..set.len()).map(|(member, _)| member)),
-        };
-        budget.lookups(collection.len())?;
-        budget.check_temporary(collection.len(), ROW_BYTES)?;
-        let mut rows = Vec::with_capacity(collection.len());
-        for element in elements {
-            rows.push((self.sort_key(db, element, budget)?, element));
-        }
-        // A set has no order of its own to keep.
-        if !self.unsorted || matches!(collection, Collection::Set(_)) {
-            rows.sort_unstable();
-        }
-        if self.descending {
-            rows.reverse();
-        }
+        let (len, end) = (
+            collection.len(),
+            if self.descending { End::Back } else { End::Front },
+        );
         let (offset, count) = self.limit.unwrap_or((0, -1));
-        let mut results = Vec::new();
-        for (_, element) in rows
-            .into_iter()
-            .skip(to_usize(offset.max(0)))
-            .take(to_usize(count))
-        {
+        let window = end.window(0..len, to_usize(offset.max(0)), to_usize(count));
+        let all = elements(collection, 0..len)?;
+        // A set has no order of its own to keep.
+        let keeps_order = self.unsorted && !matches!(collection, Collection::Set(_));
+        if keeps_order && budget.is_for_single_read() {
+            budget.spend(window.len() * ROW_BYTES as usize)?;
+        } else {
+            budget.lookups(len)?;
+            budget.check_temporary(len, ROW_BYTES)?;
+        }
+        if keeps_order {
+            if !budget.is_for_single_read() {
+                let score_bytes = Score::BYTES * usize::from(matches!(collection, Collection::SortedSet(_)));
+                budget.visit_all(collection.bytes() - len * (ELEMENT_BYTES + score_bytes), all)?;
+            }
+            return self.results(db, end.iterate(elements(collection, window)?), budget);
+        }
+        let (by, mut rows) = (self.by.as_deref().map(Pattern::new), Vec::with_capacity(len));
+        for element in all {
+            rows.push((self.sort_key(db, by.as_ref(), element, budget)?, element));
+        }
+        let order = in_order(&rows);
+        let selected = order.get(window).unwrap_or_default().iter();
+        self.results(db, end.iterate(selected.map(|(_, element)| *element)), budget)
+    }
+
+    /// The elements themselves, or what each `GET` finds for them.
+    fn results<'a>(
+        &self,
+        db: Db<'a>,
+        elements: impl Iterator<Item = Element<'a>>,
+        budget: &mut Budget,
+    ) -> Result<Vec<Found<'a>>, Error> {
+        let (gets, mut results) = (
+            Vec::from_iter(self.gets.iter().map(|get| Pattern::new(get))),
+            Vec::new(),
+        );
+        for element in elements {
             budget.check_temporary(results.len(), ROW_BYTES)?;
-            if self.gets.is_empty() {
+            if gets.is_empty() {
                 results.push(Some(element.to_cow()));
             }
-            for pattern in &self.gets {
-                results.push(look_up(db, pattern, element, budget)?);
+            for pattern in &gets {
+                results.push(pattern.look_up(db, element, budget)?);
             }
         }
         Ok(results)
@@ -183,24 +197,28 @@ impl Options {
     fn sort_key<'a>(
         &self,
         db: Db<'a>,
+        by: Option<&Pattern<'_>>,
         element: Element<'a>,
         budget: &mut Budget,
     ) -> Result<SortKey<'a>, Error> {
         budget.visit(&element)?;
-        let text = match &self.by {
-            _ if self.unsorted => None,
-            Some(pattern) => look_up(db, pattern, element, budget)?,
-            None => Some(element.to_cow()),
+        let found;
+        let text: &[u8] = match by {
+            _ if self.unsorted => return Ok(SortKey::Number(Score::default())),
+            None if self.alpha => return Ok(SortKey::Number(Score::default())),
+            None => &element,
+            Some(pattern) if self.alpha => return pattern.look_up(db, element, budget).map(SortKey::Text),
+            Some(pattern) => {
+                found = pattern.look_up(db, element, budget)?;
+                found.as_deref().unwrap_or_default()
+            }
         };
-        if self.alpha {
-            return Ok(SortKey::Text(text));
-        }
         let parse = if rules::sorts_hex_numbers(db.store().level()) {
             Score::parse
         } else {
             Score::parse_decimal
         };
-        match text.as_deref().unwrap_or_default() {
+        match text {
             [] => Ok(SortKey::Number(Score::default())),
             number => parse(number.trim_ascii_start())
                 .map(SortKey::Number)
@@ -209,58 +227,104 @@ impl Options {
     }
 }
 
-/// The replicated price of a [`SortKey`] with its element. It is a little less than their size.
+/// The replicated price of a [`Row`]. It is a little less than its size.
 const ROW_BYTES: u64 = 40;
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+type Found<'a> = Option<Cow<'a, [u8]>>;
+type Row<'a> = (SortKey<'a>, Element<'a>);
+
+/// All rows of a command have the same kind of key. Those with equal keys are sorted by their elements.
+#[derive(PartialEq, Eq)]
 enum SortKey<'a> {
     Number(Score),
-    Text(Option<Cow<'a, [u8]>>),
+    Text(Found<'a>),
 }
 
-/// Resolves `#` to the element, `a*b` to a string, and `a*b->field` to the field of a hash.
-fn look_up<'a>(
-    db: Db<'a>,
-    pattern: &[u8],
-    element: Element<'a>,
-    budget: &mut Budget,
-) -> Result<Option<Cow<'a, [u8]>>, Error> {
-    budget.lookup(pattern)?;
-    budget.visit(&element)?;
-    let mut parts = pattern.splitn(2, |byte| *byte == b'*');
-    let (Some(prefix), Some(rest)) = (parts.next(), parts.next()) else {
-        return Ok((pattern == b"#").then(|| element.to_cow()));
+fn in_order<'a, 'b>(rows: &'b [Row<'a>]) -> Vec<&'b Row<'a>> {
+    let number = |(key, _): &Row<'a>| match key {
+        SortKey::Number(score) => score.ordinal(),
+        SortKey::Text(text) => text.is_some().into(),
     };
-    let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
-    let (suffix, field) = rest.split_at(arrow.unwrap_or(rest.len()));
-    let key = [prefix, &element, suffix].concat();
-    let value = match field.strip_prefix(b"->") {
-        Some(field) => db
-            .collection::<Hashes>(&key)
-            .ok()
-            .and_then(|hash| hash.get_at(field, db.time_ms()))
-            .map(Element::to_cow),
-        None => db.get(&key).and_then(Record::string).map(|string| match string {
-            Text::Flat(string) => Cow::Borrowed(string.as_slice()),
-            Text::Rope(rope) => Cow::Owned(rope.to_bytes().into()),
-        }),
-    };
-    if let (Some(Cow::Owned(copy)), []) = (&value, field) {
-        // The copies of ropes are held until the command ends, like a reply. Whether a field is copied depends on the
-        // form of its hash, and so must not affect the cost.
-        budget.output(copy.len())?;
+    let mut order = sorted(rows, number, |row| match row {
+        (SortKey::Text(Some(text)), _) => text,
+        (_, element) => element,
+    });
+    if let Some((SortKey::Text(_), _)) = rows.first() {
+        let tied = order.chunk_by_mut(|(key, _), (next, _)| key == next);
+        tied.for_each(|rows| rows.sort_unstable_by_key(|(_, element)| *element));
     }
-    budget.visit(value.as_deref().unwrap_or_default())?;
-    Ok(value)
+    order
+}
+
+trait Elements<'a>: DoubleEndedIterator<Item = Element<'a>> + ExactSizeIterator {}
+
+impl<'a, I: DoubleEndedIterator<Item = Element<'a>> + ExactSizeIterator> Elements<'a> for I {}
+
+fn elements<'a>(
+    collection: &'a Collection,
+    range: Range<usize>,
+) -> Result<Box<dyn Elements<'a> + 'a>, Error> {
+    Ok(match collection {
+        Collection::Hash(_) | Collection::Stream(_) => return Err(wrong_type()),
+        Collection::List(list) => Box::new(list.range(range)),
+        Collection::Set(set) => Box::new(set.range(range).map(|(member, _)| member)),
+        Collection::SortedSet(set) => Box::new(set.range(range).map(|(member, _)| member)),
+    })
+}
+
+/// The operand of `BY` or `GET`. `#` is the element, `a*b` a string, and `a*b->field` the field of a hash.
+struct Pattern<'a> {
+    text: &'a [u8],
+    /// The parts of the key around the `*`.
+    affixes: Option<(&'a [u8], &'a [u8])>,
+    field: Option<&'a [u8]>,
+}
+
+impl<'p> Pattern<'p> {
+    fn new(text: &'p [u8]) -> Pattern<'p> {
+        let mut parts = text.splitn(2, |byte| *byte == b'*');
+        let (prefix, rest) = (parts.next(), parts.next());
+        let arrow = rest.and_then(|rest| memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len()));
+        let suffix = rest.and_then(|rest| rest.get(..arrow.unwrap_or(rest.len())));
+        Pattern {
+            text,
+            affixes: prefix.zip(suffix),
+            field: rest.zip(arrow).and_then(|(rest, at)| rest.get(at + 2..)),
+        }
+    }
+
+    fn look_up<'a>(&self, db: Db<'a>, element: Element<'a>, budget: &mut Budget) -> Result<Found<'a>, Error> {
+        budget.lookup(self.text)?;
+        budget.visit(&element)?;
+        let Some((prefix, suffix)) = self.affixes else {
+            return Ok((self.text == b"#").then(|| element.to_cow()));
+        };
+        let record = db.get(&[prefix, &element, suffix].concat());
+        let value = match self.field {
+            Some(field) => (record.and_then(Record::collection).and_then(Hashes::get))
+                .and_then(|hash| hash.get_at(field, db.time_ms()))
+                .map(Element::to_cow),
+            None => record.and_then(Record::string).map(|string| match string {
+                Text::Flat(string) => Cow::Borrowed(string.as_slice()),
+                Text::Rope(rope) => Cow::Owned(rope.to_bytes().into()),
+            }),
+        };
+        if let (Some(Cow::Owned(copy)), None) = (&value, self.field) {
+            // The copies of ropes are held until the command ends, like a reply. Whether a field is copied depends on
+            // the form of its hash, and so must not affect the cost.
+            budget.output(copy.len())?;
+        }
+        budget.visit(value.as_deref().unwrap_or_default())?;
+        Ok(value)
+    }
 }
 
 impl ReadOp for Sort {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let results = self.options.evaluate(db, &self.key, budget)?.into_iter();
-        results
-            .map(|result| budget.value_or_nil(result.as_deref()))
-            .collect::<Result<_, _>>()
-            .map(Reply::List)
+        budget.fill(Reply::List(Vec::new()), results, |budget, result| {
+            Ok([budget.value_or_nil(result.as_deref())?])
+        })
     }
 }
 

@@ -82,6 +82,9 @@ operations! {
     }
 }
 
+/// Passing this many elements costs as much as removing one.
+const VISITS_PER_REMOVAL: usize = 32;
+
 impl ReadOp for ListLength {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Ok(integer(db.collection::<Lists>(&self.key)?.len()))
@@ -207,8 +210,7 @@ impl WriteOp for ListSet {
         budget.visit(&list.range(range.clone()).next().ok_or_else(|| err(problem))?)?;
         budget.insert(&self.element, &[])?;
         db.edit::<Lists>(&self.key, "lset", |list| {
-            list.remove(range.clone());
-            list.insert(range.start, &self.element);
+            list.replace(range.start, &self.element);
             1
         });
         Ok(Reply::Ok)
@@ -218,6 +220,11 @@ impl WriteOp for ListSet {
 impl WriteOp for ListInsert {
     fn cost(&self, _: Db<'_>, _: bool) -> Cost {
         growth(&self.key, [self.element.len()]).with_reach(u64::MAX)
+    }
+
+    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
+        let len = db.collection::<Lists>(&self.key).ok()?.len();
+        Some(db.removal_reach(&self.key, len / VISITS_PER_REMOVAL))
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
@@ -241,7 +248,6 @@ impl WriteOp for ListRemove {
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
-        const VISITS_PER_REMOVAL: usize = 32;
         let len = db.collection::<Lists>(&self.key).ok()?.len();
         let removed = unlimited_if_zero(self.count.unsigned_abs()).min(len);
         Some(db.removal_reach(&self.key, removed + len / VISITS_PER_REMOVAL))
@@ -279,13 +285,16 @@ impl WriteOp for ListTrim {
             db.clear::<Lists>(&self.key, "ltrim");
             return Ok(Reply::Ok);
         }
-        let (front, back) = (0..kept.start, kept.end..list.len());
-        let removed = || list.range(front.clone()).chain(list.range(back.clone()));
-        budget.trim(|budget| removed().try_for_each(|element| budget.visit(&element)))?;
+        let visit = |range: Range<usize>, budget: &mut Budget| {
+            budget.visit_all(list.content_bytes(range.clone()), list.range(range))
+        };
+        budget.trim(|budget| {
+            visit(0..kept.start, budget)?;
+            visit(kept.end..list.len(), budget)
+        })?;
         // As in Redis, this is a write even if it removes nothing.
         db.edit::<Lists>(&self.key, "ltrim", |list| {
-            list.remove(back);
-            list.remove(front);
+            list.trim(kept);
             1
         });
         Ok(Reply::Ok)

@@ -141,10 +141,13 @@ fn parse(args: &Args<'_>, operator: Operator, stores: bool) -> Result<SortedComb
 
 impl ReadOp for SortedCombine {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        let mut members = self.formula.evaluate(db, &self.keys, budget)?;
+        let members = self.formula.evaluate(db, &self.keys, budget)?;
         budget.lookups(members.len())?;
-        members.sort_unstable_by_key(|&(member, score)| (score, member));
-        members_reply(members.into_iter(), self.with_scores, budget)
+        members_reply(
+            Table::by_score(&members).into_iter().copied(),
+            self.with_scores,
+            budget,
+        )
     }
 }
 

@@ -106,13 +106,19 @@ impl Cut {
             Cut::End => set.len(),
             Cut::BelowScore(score) => set.rank(&[], *score),
             Cut::AboveScore(score) => set.rank_after(*score),
-            Cut::BelowName(name) => partition_point(set, |member| member < name),
-            Cut::AboveName(name) => partition_point(set, |member| member <= name),
+            Cut::BelowName(name) => match set.common_score() {
+                Some(score) => set.rank(name, score),
+                None => partition_point(set, |member| member < name),
+            },
+            Cut::AboveName(name) => match set.common_score() {
+                Some(score) => set.rank(&[name, &[0][..]].concat(), score),
+                None => partition_point(set, |member| member <= name),
+            },
         }
     }
 }
 
-/// Bisects by rank instead of descending the tree, so that all nodes agree even if the names are not in order.
+/// For names that may not be in order. Bisects by rank instead of descending the tree, so that all nodes agree.
 fn partition_point(set: &SortedSet, is_before: impl Fn(&[u8]) -> bool) -> usize {
     let (mut low, mut high) = (0, set.len());
     while low < high {

@@ -274,7 +274,10 @@ fn take(
 ) -> Result<Vec<(Reply, Reply)>, Error> {
     let set = db.collection::<SortedSets>(key)?;
     let ranks = end.window(0..set.len(), 0, to_usize(count));
-    let members = scored_replies(end.iterate(set.range(ranks.clone())), budget)?;
+    let members = end.iterate(set.range(ranks.clone()));
+    let members = members
+        .map(|scored| scored_reply(budget, scored).map(Into::into))
+        .collect::<Result<_, _>>()?;
     let scored = || {
         set.range(ranks.clone())
             .map(|(member, score)| (member, Some(score)))
@@ -401,16 +404,11 @@ pub(in crate::kv::commands) fn build<'a>(
     let paid = members
         .into_iter()
         .map(|scored| pay(&scored.0, budget).map(|()| scored));
-    paid.collect::<Result<_, _>>().map(SortedSet::from_distinct)
+    Ok(SortedSet::from_distinct(&paid.collect::<Result<Vec<_>, _>>()?))
 }
 
-fn scored_replies<'a>(
-    members: impl Iterator<Item = Scored<'a>>,
-    budget: &mut Budget,
-) -> Result<Vec<(Reply, Reply)>, Error> {
-    members
-        .map(|(member, score)| Ok((budget.value(&member)?, budget.score(score)?)))
-        .collect()
+fn scored_reply(budget: &mut Budget, (member, score): Scored<'_>) -> Result<[Reply; 2], Error> {
+    Ok([budget.value(&member)?, budget.score(score)?])
 }
 
 pub(in crate::kv::commands) fn members_reply<'a>(
@@ -419,7 +417,7 @@ pub(in crate::kv::commands) fn members_reply<'a>(
     budget: &mut Budget,
 ) -> Result<Reply, Error> {
     if with_scores {
-        scored_replies(members, budget).map(Reply::pairs)
+        budget.fill(Reply::pairs([]), members, scored_reply)
     } else {
         budget.values(members.map(|(member, _)| member)).map(Reply::List)
     }

@@ -200,7 +200,7 @@ impl WriteOp for StreamAdd {
                 Ok(())
             })?,
         }
-        Ok(Reply::Value(id.to_string().into()))
+        Ok(Reply::Value(Bytes::copy_from_slice(&id.text())))
     }
 
     fn describe(&self, line: &mut Line) {

@@ -171,6 +171,10 @@ impl WriteOp for GroupDestroy {
         Cost::NONE.with_reach(u64::MAX)
     }
 
+    fn reach_in(&self, db: Db<'_>, is_first: bool) -> Option<u64> {
+        is_first.then(|| find(db, &self.key, &self.group).map_or(0, Group::elements) as u64)
+    }
+
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let stream = db.read().stream(&self.key)?.ok_or_else(no_stream)?;
         let Some(elements) = stream.group(&self.group).map(Group::elements) else {

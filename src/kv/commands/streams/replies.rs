@@ -7,15 +7,16 @@ use crate::kv::types::stream::{StreamEntry, reply_bytes};
 const SHOWN_NAME_BYTES: usize = 128;
 
 pub(super) fn id_reply(id: StreamId, budget: &mut Budget) -> Result<Reply, Error> {
-    let text = id.to_string();
-    budget.output(text.len())?;
-    Ok(Reply::Value(text.into()))
+    budget.value(&id.text())
 }
 
 /// The ID, and the list of names and values.
 pub(super) fn entry_reply(entry: StreamEntry<'_>, budget: &mut Budget) -> Result<Reply, Error> {
     (0..2).try_for_each(|_| budget.output(0))?;
-    let fields = budget.values(entry.fields().flat_map(<[&[u8]; 2]>::from))?;
+    let mut fields = Vec::new();
+    for (name, value) in entry.fields() {
+        fields.extend([budget.value(name)?, budget.value(value)?]);
+    }
     Ok(Reply::List(vec![
         id_reply(entry.id, budget)?,
         Reply::List(fields),

@@ -11,11 +11,15 @@ use crate::kv::types::summary::Summary;
 /// Replaces the entries at these indexes with one entry or none.
 pub(in crate::kv::types) type Edit<'a> = (Range<usize>, Option<Entry<'a>>);
 
-/// The edits that remove these ascending indexes. No two of them are adjacent.
-pub(in crate::kv::types) fn removals(indexes: &[usize]) -> Vec<Edit<'static>> {
+/// These ascending indexes as ranges, of which no two are adjacent.
+pub(in crate::kv::types) fn runs(indexes: &[usize]) -> impl DoubleEndedIterator<Item = Range<usize>> {
     let runs = indexes.chunk_by(|index, next| index + 1 == *next);
-    runs.filter_map(|run| Some((*run.first()?..run.last()? + 1, None)))
-        .collect()
+    runs.filter_map(|run| Some(*run.first()?..run.last()? + 1))
+}
+
+/// The edits that remove the [`runs`] of these indexes.
+pub(in crate::kv::types) fn removals(indexes: &[usize]) -> Vec<Edit<'static>> {
+    runs(indexes).map(|run| (run, None)).collect()
 }
 
 impl Packed {

@@ -25,7 +25,7 @@ use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::join;
 pub(super) use cell::STRING_MAX_BYTES;
 use cell::{Cell, payload_len};
-pub(super) use edits::{Edit, removals};
+pub(super) use edits::{Edit, removals, runs};
 use rows::Rows;
 
 /// The most entries, except with [`Layout::Names`].
@@ -67,6 +67,7 @@ impl Layout {
     const ALL: [Layout; 4] = [Layout::List, Layout::Names, Layout::Pairs, Layout::Scores];
 
     /// The number of cells in an entry.
+    #[inline]
     fn cells(self) -> usize {
         1 + usize::from(matches!(self, Layout::Pairs | Layout::Scores))
     }
@@ -182,6 +183,7 @@ impl Packed {
     }
 
     /// The entries at those of these indexes that exist.
+    #[inline]
     pub(super) fn range(&self, indexes: Range<usize>) -> Rows<'_> {
         Rows::new(self.columns(), indexes.start..indexes.end.min(self.len()), false)
     }

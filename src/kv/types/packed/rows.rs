@@ -16,6 +16,7 @@ pub(in crate::kv::types) struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
+    #[inline]
     pub(super) fn new(columns: Columns<'a>, range: Range<usize>, is_ranked: bool) -> Rows<'a> {
         Rows {
             columns,
@@ -25,11 +26,19 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// Returns the index of an entry's first tag and the offset of its payload. Adds up the lengths from the cursor or
-    /// from the end, whichever is nearer.
+    /// Returns the index of an entry's first tag and the offset of its payload.
+    #[inline]
     pub(super) fn seek(&mut self, index: usize) -> (usize, usize) {
-        let Columns { tags, payloads, .. } = self.columns;
         let to = index * self.columns.layout.cells();
+        if to != self.cursor.0 {
+            self.move_cursor(to);
+        }
+        self.cursor
+    }
+
+    /// Adds up the lengths from the cursor or from the end, whichever is nearer.
+    fn move_cursor(&mut self, to: usize) {
+        let Columns { tags, payloads, .. } = self.columns;
         let (from, offset) = match to.abs_diff(self.cursor.0) <= to.abs_diff(tags.len()) {
             true => self.cursor,
             false => (tags.len(), payloads.len()),
@@ -38,10 +47,10 @@ impl<'a> Rows<'a> {
         // A narrow sum lets the processor add more lengths at once.
         let bytes = usize::from(passed.iter().map(|tag| payload_len(*tag) as u16).sum::<u16>());
         self.cursor = (to, if from < to { offset + bytes } else { offset - bytes });
-        self.cursor
     }
 
     /// The entry at an index or a rank.
+    #[inline]
     pub(in crate::kv::types) fn read(&mut self, position: usize) -> Option<Entry<'a>> {
         let index = match self.is_ranked {
             true => usize::from(*self.columns.order.get(position)?),
@@ -51,6 +60,10 @@ impl<'a> Rows<'a> {
         let tag = *self.columns.tags.get(at)?;
         let end = offset + payload_len(tag);
         let name = cell::text(tag, self.columns.payloads.get(offset..end)?);
+        self.cursor = match self.columns.layout.cells() {
+            1 => (at + 1, end),
+            _ => (at + 2, end + payload_len(*self.columns.tags.get(at + 1)?)),
+        };
         Some((name, self.columns.value(at, end)?))
     }
 }
@@ -58,6 +71,7 @@ impl<'a> Rows<'a> {
 impl<'a> Iterator for Rows<'a> {
     type Item = Entry<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Entry<'a>> {
         self.range.next().and_then(|position| self.read(position))
     }
@@ -68,6 +82,7 @@ impl<'a> Iterator for Rows<'a> {
 }
 
 impl DoubleEndedIterator for Rows<'_> {
+    #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         self.range.next_back().and_then(|position| self.read(position))
     }

@@ -151,25 +151,31 @@ impl Group {
 
     /// Makes an entry pending for a consumer, which must exist. Returns whether the entry was not pending before.
     pub(in crate::kv) fn assign(&mut self, id: StreamId, consumer: &[u8], time_ms: u64, count: u64) -> bool {
-        let Some(consumer) = self
+        let Some(name) = self
             .consumers
             .get_key_value(consumer)
             .map(|(name, _)| name.clone())
         else {
             return false;
         };
-        let was_pending = self.acknowledge(id);
-        if let Some(consumer) = self.consumers.get_mut(&*consumer) {
-            consumer.pending.insert(id);
-        }
         let delivery = Delivery {
-            consumer,
+            consumer: name,
             time_ms,
             count,
         };
         self.summary += delivery.summary(id);
-        self.pending.insert(id, delivery);
-        !was_pending
+        let old = self.pending.insert(id, delivery);
+        if let Some(old) = &old {
+            self.summary -= old.summary(id);
+            if *old.consumer == *consumer {
+                return false;
+            }
+            self.release(id, &old.consumer);
+        }
+        if let Some(consumer) = self.consumers.get_mut(consumer) {
+            consumer.pending.insert(id);
+        }
+        old.is_none()
     }
 
     /// Returns whether the entry was pending.
@@ -178,10 +184,15 @@ impl Group {
             return false;
         };
         self.summary -= delivery.summary(id);
-        if let Some(consumer) = self.consumers.get_mut(&*delivery.consumer) {
+        self.release(id, &delivery.consumer);
+        true
+    }
+
+    /// Removes an ID from the pending entries of a consumer only.
+    fn release(&mut self, id: StreamId, consumer: &[u8]) {
+        if let Some(consumer) = self.consumers.get_mut(consumer) {
             consumer.pending.remove(&id);
         }
-        true
     }
 
     /// The number of its consumers and pending entries, plus one for itself.

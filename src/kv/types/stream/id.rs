@@ -2,9 +2,12 @@
 
 use std::fmt;
 
+use arrayvec::ArrayVec;
+
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::line::Line;
+use crate::kv::types::Element;
 
 /// A Unix time in milliseconds, and a sequence number within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +33,17 @@ impl StreamId {
             Some((ms, seq)) => StreamId::new(ms.parse().ok()?, seq.parse().ok()?),
             None => StreamId::new(text.parse().ok()?, default_seq),
         })
+    }
+
+    /// The same text as `to_string`, in a fraction of the time.
+    pub(in crate::kv) fn text(self) -> ArrayVec<u8, 41> {
+        let (mut text, parts) = (ArrayVec::new(), [self.ms, self.seq].map(Element::decimal));
+        let [ms, seq] = &parts;
+        for part in [&**ms, b"-", &**seq] {
+            // Two numbers of 20 digits fit.
+            _ = text.try_extend_from_slice(part);
+        }
+        text
     }
 
     pub(crate) fn next(self) -> Option<StreamId> {

@@ -121,9 +121,12 @@ impl Stream {
         &self,
         ids: RangeInclusive<StreamId>,
     ) -> impl Iterator<Item = StreamEntry<'_>> {
-        let nodes = self.nodes_with(ids.clone()).rev();
-        let entries = nodes.flat_map(|node| node.entries().collect::<Vec<_>>().into_iter().rev());
-        entries.filter(move |entry| ids.contains(&entry.id))
+        let (first, last) = (*ids.start(), *ids.end());
+        let entries = self
+            .nodes_with(ids)
+            .rev()
+            .flat_map(move |node| node.entries_back_from(last));
+        entries.take_while(move |entry| entry.id >= first)
     }
 
     /// The number of entries in a range of IDs, or `up_to` if that is less. It decodes at most two nodes.

@@ -55,6 +55,7 @@ impl<'a> StreamEntry<'a> {
         std::iter::from_fn(move || self.take_field())
     }
 
+    #[inline]
     fn take_field(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         let name = take_bytes(self.names.as_mut().unwrap_or(&mut self.body))?;
         Some((name, take_bytes(&mut self.body)?))
@@ -180,17 +181,34 @@ impl Node {
     pub(super) fn entries(&self) -> impl Iterator<Item = StreamEntry<'_>> {
         let (names, start) = self.names();
         let mut rest = self.data.get(start..).unwrap_or_default();
-        std::iter::from_fn(move || {
-            let before = rest;
-            let ms = self.base.ms.checked_add(take_number(&mut rest)?)?;
-            let (seq, length) = (take_number(&mut rest)?, take_number(&mut rest)?);
-            let body = rest.split_off(..usize::try_from(length / 2).ok()?)?;
-            Some(StreamEntry {
-                id: StreamId::new(ms, seq),
-                names: (length % 2 == 0).then_some(names),
-                body,
-                encoded: before.get(..before.len() - rest.len())?,
-            })
+        std::iter::from_fn(move || self.take_entry(names, &mut rest))
+    }
+
+    /// The entries up to an ID, from the last to the first.
+    pub(super) fn entries_back_from(&self, last: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
+        let (names, mut encoded) = (self.names().0, Vec::with_capacity(self.len()));
+        encoded.extend(
+            self.entries()
+                .take_while(|entry| entry.id <= last)
+                .map(|entry| entry.encoded),
+        );
+        encoded
+            .into_iter()
+            .rev()
+            .filter_map(move |mut entry| self.take_entry(names, &mut entry))
+    }
+
+    #[inline]
+    fn take_entry<'a>(&self, names: &'a [u8], rest: &mut &'a [u8]) -> Option<StreamEntry<'a>> {
+        let before = *rest;
+        let ms = self.base.ms.checked_add(take_number(rest)?)?;
+        let (seq, length) = (take_number(rest)?, take_number(rest)?);
+        let body = rest.split_off(..usize::try_from(length / 2).ok()?)?;
+        Some(StreamEntry {
+            id: StreamId::new(ms, seq),
+            names: (length % 2 == 0).then_some(names),
+            body,
+            encoded: before.get(..before.len() - rest.len())?,
         })
     }
 
@@ -212,9 +230,14 @@ fn encoded_len(string: &[u8]) -> usize {
     (string.len() | 1).ilog2() as usize / 7 + 1 + string.len()
 }
 
+#[inline]
 pub(super) fn take_number(input: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
+    let mut number = u64::from(*input.split_off_first()?);
+    if number < 0x80 {
+        return Some(number);
+    }
+    number &= 0x7f;
+    for shift in (7..u64::BITS).step_by(7) {
         let byte = *input.split_off_first()?;
         number |= u64::from(byte & 0x7f) << shift;
         if byte < 0x80 {
@@ -224,6 +247,7 @@ pub(super) fn take_number(input: &mut &[u8]) -> Option<u64> {
     None
 }
 
+#[inline]
 fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_number(input)?).ok()?;
     input.split_off(..length)

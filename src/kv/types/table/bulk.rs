@@ -15,7 +15,7 @@ impl Table {
     pub(in crate::kv::types) fn from_few(layout: Layout, mut entries: Vec<Entry<'_>>) -> Table {
         let mut table = Table::empty(layout.for_entries(&entries));
         if entries.len() > SMALL_MAX {
-            entries.sort_by_cached_key(|(name, _)| sort_key(*name));
+            entries = Table::sorted(&entries).into_iter().copied().collect();
         }
         match table.splice_all(&Vec::from_iter(entries.iter().map(|entry| (0..0, Some(*entry))))) {
             true => table,
@@ -40,10 +40,10 @@ impl Table {
             self.insert_planned(&packed, &edits);
         }
         for (name, value) in entries {
-            if condition
-                .as_mut()
-                .is_none_or(|holds| holds(self.get(&name).as_deref(), &value))
-            {
+            let has_expiries = self.expiring_len() > 0;
+            if let (Form::Paged(paged), Some(holds), false) = (&mut self.0, &mut condition, has_expiries) {
+                paged.insert_if((&name, &value), |old| holds(old, &value));
+            } else if (condition.as_mut()).is_none_or(|holds| holds(self.get(&name).as_deref(), &value)) {
                 self.insert(&name, &value);
             }
         }

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::paged::with_joined;
 use super::{Entry, Form, Table, encode_short};
 use crate::base::sequence::Sequence;
 use crate::kv::types::shared::Shared;
@@ -41,12 +42,14 @@ impl Expiries {
 
     fn set(&mut self, name: &[u8], time_ms: u64) {
         let indexes = &mut **self.0.get_or_insert_default();
-        if let Some(old_ms) = indexes.get(name) {
-            indexes.remove_by_time(old_ms, name);
+        match indexes.get(name) {
+            Some(old_ms) if old_ms == time_ms => return,
+            Some(old_ms) => indexes.remove_by_time(old_ms, name),
+            None => {}
         }
         indexes.by_name.insert(name, &time_ms.to_be_bytes());
-        let item = item(time_ms, name);
-        indexes.by_time.insert(indexes.by_time.rank(&item), item);
+        let by_time = &mut indexes.by_time;
+        with_item(time_ms, name, |item| by_time.insert(by_time.rank(item), item));
     }
 
     /// What they add to the table's size: [`Table::expiry_bytes`] for each.
@@ -79,12 +82,17 @@ impl Indexes {
     }
 
     fn remove_by_time(&mut self, time_ms: u64, name: &[u8]) {
-        let rank = self.by_time.rank(&item(time_ms, name));
+        let rank = with_item(time_ms, name, |item| self.by_time.rank(item));
         self.by_time.remove(rank..rank + 1);
+    }
+
+    fn first_expiry(&self) -> Option<u64> {
+        time(self.by_time.get(0)?)
     }
 
     fn due_len(&self, time_ms: u64) -> usize {
         match time_ms.checked_add(1) {
+            _ if self.first_expiry() > Some(time_ms) => 0,
             Some(next_ms) => self.by_time.rank(&next_ms.to_be_bytes()),
             None => self.by_time.len(),
         }
@@ -120,12 +128,14 @@ impl Table {
 
     #[inline]
     pub(in crate::kv) fn first_expiry(&self) -> Option<u64> {
-        time(self.indexes()?.by_time.get(0)?)
+        self.indexes()?.first_expiry()
     }
 
     #[inline]
     pub(in crate::kv) fn is_due(&self, name: &[u8], time_ms: u64) -> bool {
-        self.expiry(name).is_some_and(|at_ms| at_ms <= time_ms)
+        // Mostly no field is due, which saves the search.
+        let is_due = |at_ms| at_ms <= time_ms;
+        self.first_expiry().is_some_and(is_due) && self.expiry(name).is_some_and(is_due)
     }
 
     /// The value of a field that is not due.
@@ -229,8 +239,8 @@ impl Table {
     }
 }
 
-fn item(time_ms: u64, name: &[u8]) -> Vec<u8> {
-    [&time_ms.to_be_bytes(), name].concat()
+fn with_item<R>(time_ms: u64, name: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
+    with_joined([&time_ms.to_be_bytes(), name], read)
 }
 
 /// The time with which a value or an item starts.

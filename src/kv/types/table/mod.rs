@@ -9,13 +9,13 @@
 
 mod bulk;
 mod expiry;
+mod finder;
 mod order;
 mod paged;
 
 use std::borrow::Cow;
 use std::ops::Range;
 
-use arrayvec::ArrayVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::form::Form;
@@ -24,6 +24,7 @@ use super::shared::Shared;
 use super::summary::Summary;
 use super::{Element, Scored};
 use crate::base::defragment::{Defragmenter, Relocate};
+use crate::base::sort::sorted;
 use order::Order;
 use paged::Paged;
 
@@ -53,38 +54,46 @@ impl Table {
         Table(Form::Packed(Packed::empty(layout)))
     }
 
-    /// The set that results from inserting these members in order. They must differ.
-    pub(in crate::kv) fn from_distinct<'a>(members: impl ExactSizeIterator<Item = &'a [u8]>) -> Table {
+    /// The set that results from inserting these members in order, without their scores. They must differ.
+    pub(in crate::kv) fn from_distinct(members: &[Scored<'_>]) -> Table {
         if members.len() <= Layout::Names.max_len() {
-            return Table::from_few(
-                Layout::Names,
-                members.map(|member| borrowed((member, &[]))).collect(),
-            );
+            let entries = members.iter().map(|(member, _)| (*member, Element::default()));
+            return Table::from_few(Layout::Names, entries.collect());
         }
-        let entries = members.map(|member| (Table::hash(member), member, []));
-        Table(Form::Paged(Paged::from_distinct(entries.collect()).into()))
+        Table(Form::Paged(
+            Paged::from_distinct(members, |_| Element::default()).into(),
+        ))
     }
 
     /// The same for a sorted set.
-    pub(super) fn from_distinct_scored<'a>(mut members: Vec<Scored<'a>>) -> Table {
+    pub(super) fn from_distinct_scored<'a>(members: &[Scored<'a>]) -> Table {
         let entry = |&(member, score): &Scored<'a>| (member, Element::word(score.to_bytes()));
         if members.len() <= packed::LEN_MAX {
             return Table::from_few(Layout::Scores, members.iter().map(entry).collect());
         }
-        let entries = members
-            .iter()
-            .map(|(member, score)| (Table::hash(member), &**member, score.to_bytes()));
-        let mut paged = Paged::from_distinct(entries.collect());
-        members.sort_unstable_by_key(|&(member, score)| (score, member));
-        paged.order = Order::from_sorted(members.iter().map(entry));
+        let mut paged = Paged::from_distinct(members, |score| Element::word(score.to_bytes()));
+        paged.order = Order::from_sorted(Table::by_score(members).into_iter().map(entry));
         Table(Form::Paged(paged.into()))
     }
 
+    /// Returns entries in the order of a large table. Those with the same name keep theirs.
+    pub(in crate::kv) fn sorted<'a, 'b, T>(entries: &'b [(Element<'a>, T)]) -> Vec<&'b (Element<'a>, T)> {
+        let number = |(name, _): &(Element<'a>, T)| (u64::from(Table::hash(name)) << 32) | name.len() as u64;
+        sorted(entries, number, |(name, _)| name)
+    }
+
+    /// Returns members in the order of a sorted set.
+    pub(in crate::kv) fn by_score<'a, 'b>(members: &'b [Scored<'a>]) -> Vec<&'b Scored<'a>> {
+        sorted(members, |(_, score)| score.ordinal(), |(member, _)| member)
+    }
+
     /// A large table is sorted by this, then by the length of the name, and then by the name.
+    #[inline]
     pub(in crate::kv) fn hash(name: &[u8]) -> u32 {
         xxh3_64(name) as u32
     }
 
+    #[inline]
     pub(in crate::kv) fn len(&self) -> usize {
         match &self.0 {
             Form::Packed(packed) => packed.len(),
@@ -96,25 +105,6 @@ impl Table {
         match &self.0 {
             Form::Packed(packed) => locate(packed, name).1,
             Form::Paged(paged) => paged.get(name).map(Element::from),
-        }
-    }
-
-    /// [`Table::get`] for about `count` names. A large packed set is decoded once if the searches would decode more.
-    pub(in crate::kv) fn getter<'a>(&'a self, count: usize) -> impl Fn(&[u8]) -> Option<Element<'a>> {
-        let pays = matches!(self.0, Form::Packed(_))
-            && !self.is_small()
-            && count > self.len() / self.len().ilog2() as usize;
-        let decoded = pays.then(|| Vec::from_iter(self.iter().map(|entry| (Table::hash(&entry.0), entry))));
-        move |name| {
-            let Some(decoded) = &decoded else {
-                return self.get(name);
-            };
-            let hash = Table::hash(name);
-            let rest = decoded
-                .iter()
-                .skip(decoded.partition_point(|(own, _)| *own < hash));
-            let mut candidates = rest.take_while(|(own, _)| *own == hash);
-            candidates.find_map(|(_, (own, value))| (**own == *name).then_some(*value))
         }
     }
 
@@ -131,7 +121,11 @@ impl Table {
         self.range(0..self.len())
     }
 
-    fn range(&self, indexes: Range<usize>) -> impl ExactSizeIterator<Item = Entry<'_>> {
+    /// The entries at those of these indexes that exist.
+    pub(in crate::kv) fn range(
+        &self,
+        indexes: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = Entry<'_>> + ExactSizeIterator {
         match &self.0 {
             Form::Packed(packed) => Form::Packed(packed.range(indexes)),
             Form::Paged(paged) => Form::Paged(paged.items().range(indexes).map(paged::entry).map(borrowed)),
@@ -147,7 +141,7 @@ impl Table {
         };
         let hash = |index: usize| match &self.0 {
             Form::Packed(_) => (index < self.len()).then(|| Table::hash(&self.nth(index).0)),
-            Form::Paged(paged) => Some(u32::from_be_bytes(*paged.items().get(index)?.first_chunk()?)),
+            Form::Paged(paged) => paged.items().get(index).map(paged::stored_hash),
         };
         let mut indexes = 0..self.len();
         if !self.is_small() {
@@ -191,7 +185,7 @@ impl Table {
                 return indexes.is_empty();
             }
         }
-        self.edit_paged(|paged| paged.insert(name, value))
+        self.edit_paged(|paged| paged.insert_if((name, value), |_| true))
     }
 
     /// Returns whether the name was present.
@@ -346,10 +340,7 @@ fn locate<'a>(packed: &'a Packed, name: &[u8]) -> (usize, Option<Element<'a>>) {
 }
 
 fn unpack(layout: Layout, mut entries: Vec<Entry<'_>>) -> Paged {
-    let hashed = entries
-        .iter()
-        .map(|(name, value)| (Table::hash(name), &**name, *value));
-    let mut paged = Paged::from_distinct(hashed.collect());
+    let mut paged = Paged::from_distinct(&entries, |value| *value);
     if layout == Layout::Scores {
         entries.sort_unstable_by_key(|&(name, score)| (score, name));
         paged.order = Order::from_sorted(entries.into_iter());
@@ -365,18 +356,8 @@ fn packed_digest(packed: &Packed) -> u64 {
 
 /// What these entries of a packed table would add to the summary of a paged one.
 fn short_summary<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Summary {
-    let (mut item, mut sum) = (
-        ArrayVec::<u8, { HASH_BYTES + 1 + 2 * packed::STRING_MAX_BYTES }>::new(),
-        Summary::default(),
-    );
-    for (name, value) in entries {
-        let [a, b, c, d] = Table::hash(&name).to_be_bytes();
-        let parts: [&[u8]; 3] = [&[a, b, c, d, name.len() as u8], &name, &value];
-        item.clear();
-        if parts.iter().all(|part| item.try_extend_from_slice(part).is_ok()) {
-            sum += Summary::element(name.len() + value.len(), xxh3_64(&item));
-        }
-    }
+    let mut sum = Summary::default();
+    entries.for_each(|(name, value)| sum += paged::summary_of((&name, &value)));
     sum
 }
 
@@ -385,10 +366,12 @@ fn encode_short((name, value): Entry<'_>) -> Vec<u8> {
     [&[name.len() as u8], &*name, &*value].concat()
 }
 
+#[inline]
 fn borrowed((name, value): Pair<'_>) -> Entry<'_> {
     (name.into(), value.into())
 }
 
+#[inline]
 pub(in crate::kv) fn decode_entry(encoded: &[u8]) -> Option<Pair<'_>> {
     match encoded.split_first()? {
         (&LONG_NAME, rest) => {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::paged::Paged;
+use super::paged::{Paged, with_joined};
 use super::{Entry, Form, Pair, Table, borrowed};
 use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::{Builder, Sequence};
@@ -23,7 +23,7 @@ pub(super) struct Order(Option<Shared<Sequence>>);
 impl Order {
     pub(super) fn from_sorted<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Order {
         let mut items = Builder::default();
-        entries.for_each(|(name, score)| items.push(&item((&name, &score))));
+        entries.for_each(|(name, score)| with_item((&name, &score), |item| items.push(item)));
         Order(Some(items.finish().into()))
     }
 
@@ -33,15 +33,14 @@ impl Order {
 
     pub(super) fn insert(&mut self, entry: Pair<'_>) {
         if let Some(items) = self.0.as_deref_mut() {
-            let item = item(entry);
-            items.insert(items.rank(&item), item);
+            with_item(entry, |item| items.insert(items.rank(item), item));
         }
     }
 
     /// The entry must be present.
     pub(super) fn remove(&mut self, entry: Pair<'_>) {
         if let Some(items) = self.0.as_deref_mut() {
-            let rank = items.rank(&item(entry));
+            let rank = with_item(entry, |item| items.rank(item));
             items.remove(rank..rank + 1);
         }
     }
@@ -62,7 +61,7 @@ impl Table {
     pub(in crate::kv::types) fn rank(&self, entry: Pair<'_>) -> usize {
         match &self.0 {
             Form::Packed(packed) => packed.rank(entry),
-            Form::Paged(paged) => paged.order.items().rank(&item(entry)),
+            Form::Paged(paged) => with_item(entry, |item| paged.order.items().rank(item)),
         }
     }
 
@@ -70,7 +69,7 @@ impl Table {
     pub(in crate::kv::types) fn ranked(
         &self,
         ranks: Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = Entry<'_>> {
+    ) -> impl DoubleEndedIterator<Item = Entry<'_>> + ExactSizeIterator {
         match &self.0 {
             Form::Packed(packed) => Form::Packed(packed.ranked(ranks)),
             Form::Paged(paged) => Form::Paged(paged.order.items().range(ranks).map(entry).map(borrowed)),
@@ -109,10 +108,12 @@ impl Paged {
     }
 }
 
-fn item((name, score): Pair<'_>) -> Vec<u8> {
-    [score, name].concat()
+#[inline]
+fn with_item<R>((name, score): Pair<'_>, read: impl FnOnce(&[u8]) -> R) -> R {
+    with_joined([score, name], read)
 }
 
+#[inline]
 fn entry(item: &[u8]) -> Pair<'_> {
     let (score, name) = item.split_at_checked(Score::BYTES).unwrap_or_default();
     (name, score)

@@ -7,6 +7,7 @@
 //! A small table keeps insertion order, as in Redis. A larger one is sorted by its items, and so by hash, which makes a
 //! hash a scan cursor that is valid on any node and after any change. Colliding names do not degrade lookups.
 
+use arrayvec::ArrayVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::expiry::Expiries;
@@ -14,6 +15,7 @@ use super::order::Order;
 use super::{HASH_BYTES, LONG_NAME, Pair, Table, decode_entry};
 use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::sequence::{Builder, Sequence};
+use crate::kv::types::Element;
 use crate::kv::types::summary::Summary;
 
 pub(super) const SMALL_MAX: usize = 128;
@@ -30,17 +32,21 @@ pub(super) struct Paged {
 }
 
 impl Paged {
-    /// See [`Table::from_distinct`]. Each entry starts with the hash of its name.
-    pub(super) fn from_distinct<V: AsRef<[u8]>>(mut entries: Vec<(u32, &[u8], V)>) -> Paged {
-        if entries.len() > SMALL_MAX {
-            entries.sort_unstable_by_key(|&(hash, name, _)| (hash, name.len(), name));
-        }
+    /// See [`Table::from_distinct`].
+    pub(super) fn from_distinct<'a, T>(
+        entries: &[(Element<'a>, T)],
+        value: impl Fn(&T) -> Element<'a>,
+    ) -> Paged {
         let (mut items, mut summary) = (Builder::default(), Summary::default());
-        for (_, name, value) in entries {
-            let mut item = prefix(name, value.as_ref().len());
-            item.extend_from_slice(value.as_ref());
-            summary += summarize(&item);
-            items.push(&item);
+        let mut push = |(name, other): &(Element<'a>, T)| {
+            with_item(name, &value(other), |item| {
+                summary += summarize(item);
+                items.push(item);
+            });
+        };
+        match entries.len() > SMALL_MAX {
+            true => Table::sorted(entries).into_iter().for_each(&mut push),
+            false => entries.iter().for_each(&mut push),
         }
         let items = items.finish();
         Paged {
@@ -55,46 +61,52 @@ impl Paged {
     }
 
     pub(super) fn get(&self, name: &[u8]) -> Option<&[u8]> {
-        let prefix = prefix(name, 0);
-        find(&self.items, &prefix).1?.get(prefix.len()..)
+        with_item(name, &[], |prefix| {
+            find(&self.items, prefix).1?.get(prefix.len()..)
+        })
     }
 
     /// The whole entry with this name.
     pub(super) fn get_encoded(&self, name: &[u8]) -> Option<&[u8]> {
-        find(&self.items, &prefix(name, 0)).1?.get(HASH_BYTES..)
+        with_item(name, &[], |prefix| find(&self.items, prefix).1?.get(HASH_BYTES..))
     }
 
     /// The index of a name that is present.
     pub(super) fn index(&self, name: &[u8]) -> usize {
-        find(&self.items, &prefix(name, 0)).0
+        with_item(name, &[], |prefix| find(&self.items, prefix).0)
     }
 
-    /// Returns whether the name is new.
-    pub(super) fn insert(&mut self, name: &[u8], value: &[u8]) -> bool {
-        let mut item = prefix(name, value.len());
-        let (index, old) = find(&self.items, &item);
-        if let Some(old) = old {
-            self.order.remove(entry(old));
-        }
-        self.order.insert((name, value));
-        let old = old.map(summarize);
-        item.extend_from_slice(value);
-        self.summary += summarize(&item);
-        if let Some(old) = old {
-            self.summary -= old;
-            self.items.replace(index, item);
-        } else {
-            self.items.insert(index, item);
-            if self.len() == SMALL_MAX + 1 {
-                self.items.sort();
+    /// Stores the value if the name's old one, or its absence, meets the condition. Returns whether that added the name.
+    pub(super) fn insert_if(
+        &mut self,
+        (name, value): Pair<'_>,
+        condition: impl FnOnce(Option<&[u8]>) -> bool,
+    ) -> bool {
+        with_item(name, value, |item| {
+            let (index, old) = find(&self.items, item.split_at(item.len() - value.len()).0);
+            if !condition(old.map(|old| entry(old).1)) || old == Some(item) {
+                return false;
             }
-        }
-        old.is_none()
+            let is_new = old.is_none();
+            if let Some(old) = old {
+                self.order.remove(entry(old));
+                self.summary -= summarize(old);
+                self.items.replace(index, item);
+            } else {
+                self.items.insert(index, item);
+                if self.len() == SMALL_MAX + 1 {
+                    self.items.sort();
+                }
+            }
+            self.order.insert((name, value));
+            self.summary += summarize(item);
+            is_new
+        })
     }
 
     /// Returns whether the name was present.
     pub(super) fn remove(&mut self, name: &[u8]) -> bool {
-        let (index, Some(old)) = find(&self.items, &prefix(name, 0)) else {
+        let (index, Some(old)) = with_item(name, &[], |prefix| find(&self.items, prefix)) else {
             return false;
         };
         self.order.remove(entry(old));
@@ -116,6 +128,7 @@ impl Paged {
         self.items = kept.finish();
     }
 
+    #[inline]
     pub(super) fn items(&self) -> &Sequence {
         &self.items
     }
@@ -131,28 +144,52 @@ fn find<'a>(items: &'a Sequence, prefix: &[u8]) -> (usize, Option<&'a [u8]>) {
         let (index, item) = items.search(prefix);
         return (index, item.filter(|item| item.starts_with(prefix)));
     }
-    let matches = |item: &[u8]| item.first() == prefix.first() && item.starts_with(prefix);
+    let hash = stored_hash(prefix);
+    let matches = |item: &[u8]| stored_hash(item) == hash && item.starts_with(prefix);
     let found = items.iter().enumerate().find(|(_, item)| matches(item));
     found.map_or((items.len(), None), |(index, item)| (index, Some(item)))
 }
 
-/// The part of an item before its value, with capacity for the value.
-fn prefix(name: &[u8], value_bytes: usize) -> Vec<u8> {
+/// Calls `read` with the item of this entry. That of an empty value is the prefix by which the name is found.
+#[inline]
+fn with_item<R>(name: &[u8], value: &[u8], read: impl FnOnce(&[u8]) -> R) -> R {
     let short = u8::try_from(name.len()).unwrap_or(LONG_NAME);
-    let long = (name.len() as u32).to_be_bytes();
-    let long = if short == LONG_NAME { long.as_slice() } else { &[] };
-    let mut item = Vec::with_capacity(HASH_BYTES + 1 + long.len() + name.len() + value_bytes);
-    item.extend(Table::hash(name).to_be_bytes());
-    item.push(short);
-    item.extend_from_slice(long);
-    item.extend_from_slice(name);
-    item
+    let ([a, b, c, d], [e, f, g, h]) = (Table::hash(name).to_be_bytes(), (name.len() as u32).to_be_bytes());
+    match short {
+        LONG_NAME => read(&[&[a, b, c, d, short, e, f, g, h], name, value].concat()),
+        _ => with_joined([&[a, b, c, d, short], name, value], read),
+    }
 }
 
+/// Calls `read` with the parts as one string, which is on the stack if it is short.
+#[inline]
+pub(super) fn with_joined<R, const N: usize>(parts: [&[u8]; N], read: impl FnOnce(&[u8]) -> R) -> R {
+    const SHORT_MAX_BYTES: usize = 512;
+    let mut short = ArrayVec::<u8, SHORT_MAX_BYTES>::new();
+    let fits = parts
+        .iter()
+        .all(|part| part.is_empty() || short.try_extend_from_slice(part).is_ok());
+    let long = if fits { Vec::new() } else { parts.concat() };
+    read(if fits { &short } else { &long })
+}
+
+/// The hash with which an item starts.
+#[inline]
+pub(super) fn stored_hash(item: &[u8]) -> u32 {
+    item.first_chunk().copied().map_or(0, u32::from_be_bytes)
+}
+
+#[inline]
 pub(super) fn entry(item: &[u8]) -> Pair<'_> {
     item.get(HASH_BYTES..).and_then(decode_entry).unwrap_or_default()
 }
 
+/// What an entry adds to the summary.
+pub(super) fn summary_of((name, value): Pair<'_>) -> Summary {
+    with_item(name, value, summarize)
+}
+
+#[inline]
 fn summarize(item: &[u8]) -> Summary {
     let (name, value) = entry(item);
     Summary::element(name.len() + value.len(), xxh3_64(item))
