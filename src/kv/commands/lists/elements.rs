@@ -82,9 +82,6 @@ operations! {
     }
 }
 
-/// Passing this many elements costs as much as removing one.
-const VISITS_PER_REMOVAL: usize = 32;
-
 impl ReadOp for ListLength {
     fn run(&self, db: Db<'_>, _: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         Ok(integer(db.collection::<Lists>(&self.key)?.len()))
@@ -222,11 +219,6 @@ impl WriteOp for ListInsert {
         growth(&self.key, [self.element.len()]).with_reach(u64::MAX)
     }
 
-    fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
-        let len = db.collection::<Lists>(&self.key).ok()?.len();
-        Some(db.removal_reach(&self.key, len / VISITS_PER_REMOVAL))
-    }
-
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
         let list = db.collection::<Lists>(&self.key)?;
         let len = list.len();
@@ -248,6 +240,7 @@ impl WriteOp for ListRemove {
     }
 
     fn reach_in(&self, db: Db<'_>, _: bool) -> Option<u64> {
+        const VISITS_PER_REMOVAL: usize = 32;
         let len = db.collection::<Lists>(&self.key).ok()?.len();
         let removed = unlimited_if_zero(self.count.unsigned_abs()).min(len);
         Some(db.removal_reach(&self.key, removed + len / VISITS_PER_REMOVAL))
