@@ -34,7 +34,7 @@ pub fn excerpt(bytes: &[u8], max: usize) -> String {
 
 /// Appends a message as one line. Only control characters are escaped, because people read it and nothing decodes it.
 pub fn sentence(text: &str, out: &mut impl BufMut) {
-    if every(text.as_bytes(), |b| is_plain(b, false) || b == b'\\') {
+    if text.bytes().all(|byte| is_plain(byte, false)) {
         out.put_slice(text.as_bytes());
         return;
     }
@@ -72,35 +72,47 @@ fn is_bidi_control(character: char) -> bool {
 }
 
 fn escape_with(bytes: &[u8], out: &mut impl BufMut, quotes: bool, needs_hex: fn(char) -> bool) {
-    if every(bytes, |b| is_plain(b, quotes)) {
-        out.put_slice(bytes);
-        return;
-    }
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            let mut utf8 = [0; 4];
-            let encoded = character.encode_utf8(&mut utf8).as_bytes();
-            match character {
-                '\n' => out.put_slice(b"\\n"),
-                '\r' => out.put_slice(b"\\r"),
-                '\t' => out.put_slice(b"\\t"),
-                '\\' => out.put_slice(b"\\\\"),
-                '"' if quotes => out.put_slice(b"\\\""),
-                c if needs_hex(c) => escape_bytes(encoded, out),
-                _ => out.put_slice(encoded),
+    let (plain, rest) = bytes.split_at(len_before(bytes, |byte| !is_plain(byte, quotes)));
+    out.put_slice(plain);
+    for chunk in rest.utf8_chunks() {
+        // What precedes `at` has been appended.
+        let (text, mut at) = (chunk.valid(), 0);
+        for (start, character) in text.char_indices() {
+            let escaped: &[u8] = match character {
+                '\n' => b"\\n",
+                '\r' => b"\\r",
+                '\t' => b"\\t",
+                '\\' => b"\\\\",
+                '"' if quotes => b"\\\"",
+                ' '..='~' => continue,
+                other if needs_hex(other) => b"",
+                _ => continue,
+            };
+            out.put_slice(text.as_bytes().get(at..start).unwrap_or_default());
+            at = start + character.len_utf8();
+            match escaped {
+                [] => escape_bytes(text.as_bytes().get(start..at).unwrap_or_default(), out),
+                _ => out.put_slice(escaped),
             }
         }
+        out.put_slice(text.as_bytes().get(at..).unwrap_or_default());
         escape_bytes(chunk.invalid(), out);
     }
 }
 
-/// Whether `predicate` holds for all bytes. It does not stop early, so that the loop can be vectorized.
-fn every(bytes: &[u8], predicate: impl Fn(u8) -> bool) -> bool {
-    bytes.iter().fold(true, |all, &byte| all & predicate(byte))
+/// The number of bytes before the first that matches. If `is_end` is branch-free, this tests 16 bytes at a time.
+#[inline]
+pub(crate) fn len_before(bytes: &[u8], is_end: impl Fn(u8) -> bool) -> usize {
+    let (chunks, _) = bytes.as_chunks::<16>();
+    let has_end = |chunk: &[u8; 16]| chunk.iter().fold(false, |has, byte| has | is_end(*byte));
+    let skipped = 16 * chunks.iter().take_while(|chunk| !has_end(chunk)).count();
+    let rest = bytes.get(skipped..).unwrap_or_default();
+    skipped + rest.iter().take_while(|byte| !is_end(**byte)).count()
 }
 
+#[inline]
 fn is_plain(byte: u8, quotes: bool) -> bool {
-    matches!(byte, b' '..=b'~') && byte != b'\\' && !(quotes && byte == b'"')
+    (byte.wrapping_sub(b' ') <= b'~' - b' ') & (byte != b'\\') & !(quotes & (byte == b'"'))
 }
 
 fn escape_bytes(bytes: &[u8], out: &mut impl BufMut) {

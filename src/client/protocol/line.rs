@@ -15,7 +15,7 @@ use std::ops::Range;
 use bytes::{BufMut, Bytes, BytesMut};
 use memchr::memchr2;
 
-use crate::base::escape;
+use crate::base::escape::{self, len_before};
 use crate::base::push_expecting;
 use crate::kv::{Reply, Shape, Span};
 
@@ -196,16 +196,6 @@ fn plain(bytes: &[u8]) -> usize {
     len_before(bytes, |byte| {
         (byte == b' ') | (byte == b'\t') | (byte == b'"') | (byte == b'\'')
     })
-}
-
-/// The number of bytes before the first that matches. If `is_end` is branch-free, this tests 16 bytes at a time.
-#[inline]
-pub(crate) fn len_before(bytes: &[u8], is_end: impl Fn(u8) -> bool) -> usize {
-    let (chunks, _) = bytes.as_chunks::<16>();
-    let has_end = |chunk: &[u8; 16]| chunk.iter().fold(false, |has, byte| has | is_end(*byte));
-    let skipped = 16 * chunks.iter().take_while(|chunk| !has_end(chunk)).count();
-    let rest = bytes.get(skipped..).unwrap_or_default();
-    skipped + rest.iter().take_while(|byte| !is_end(**byte)).count()
 }
 
 /// Parses an argument that has `plain` bytes before its first quote.

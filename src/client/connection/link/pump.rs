@@ -153,7 +153,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
         if !pipe.outgoing.is_empty() {
             return Poll::Pending;
         }
-        pipe.outgoing = BytesMut::new();
+        // Otherwise the connection writes again at once, and a new buffer would not be in the CPU's cache.
+        if !was_full {
+            pipe.outgoing = BytesMut::new();
+        }
         Pin::new(&mut *self.stream).poll_flush(cx)
     }
 }

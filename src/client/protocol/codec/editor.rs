@@ -21,8 +21,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr_iter;
 
 use super::telnet::{self, Decline, IAC, Sequence};
+use crate::base::escape::len_before;
 use crate::base::text::BYTE_ORDER_MARK;
-use crate::client::protocol::line::{self, is_blank, len_before};
+use crate::client::protocol::line::{self, is_blank};
 
 /// A line with more arguments than this was not typed.
 const ARGUMENTS_MAX: usize = 1024;
