@@ -1,7 +1,7 @@
 //! Reads `cases.txt`, and expands a case into commands.
 //!
 //! A section starts with `[family] scale interface`. The scale names what grows with the [`Size`], and the interface
-//! defaults to RESP2. `[data]` fills the servers, and `[unmeasured]` gives the reasons for the remaining commands.
+//! defaults to pipelined RESP2. `single` has no pipeline. `[data]` fills the servers, and `[unmeasured]` gives the reasons for the remaining commands.
 //!
 //! A case is a line of stages, separated by `;`. All copies of a stage are sent, in pipelines of up to 100, before the
 //! next stage starts. A case must leave the data about as it was.
@@ -120,6 +120,11 @@ impl Case {
             "once" => (size == SIZES[1]).then(String::new),
             other => panic!("{other} is no scale"),
         }
+    }
+
+    /// The most copies in a pipeline.
+    pub fn depth(self) -> usize {
+        if self.interface == "single" { 1 } else { 100 }
     }
 
     /// A copy may have a connection, or add an element that a later stage removes.

@@ -7,7 +7,7 @@ mod report;
 mod target;
 
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::process::raise_file_limit;
@@ -21,11 +21,10 @@ use self::target::{Cost, Session, Target};
 use crate::processes::Process;
 use crate::{Arguments, redis};
 
-const DEPTH: usize = 100;
 /// A round takes about this much of the slower server's CPU time, unless the case allows fewer copies.
 const ROUND_US: f64 = 10_000.0;
-/// A round of both servers that takes this long, with the stages that are not measured, does not grow.
-const LONG_ROUND: Duration = Duration::from_millis(60);
+/// A round that takes this much CPU time on both servers, with the stages that are not measured, does not grow.
+const LONG_ROUND: Duration = Duration::from_millis(40);
 
 /// A newly started node with its proxy, and Valkey.
 struct Servers {
@@ -89,11 +88,12 @@ impl Servers {
             .collect();
         let mut sessions = [ours, &self.valkey].map(|target| Session::open(target, case, size));
         let mut serial = 0;
+        let cpu_time = || ours.settled_cpu_time() + self.valkey.settled_cpu_time();
         let mut run = |copies, counts_log| {
-            let (start, serials) = (Instant::now(), serial..serial + copies);
+            let (before, serials) = (cpu_time(), serial..serial + copies);
             serial += copies;
-            let costs = (sessions.each_mut()).map(|session| session.run(serials.clone(), DEPTH, counts_log));
-            (costs, start.elapsed())
+            let costs = (sessions.each_mut()).map(|session| session.run(serials.clone(), counts_log));
+            (costs, cpu_time().saturating_sub(before))
         };
         // The rounds grow until they are long enough, which also warms up the servers.
         let (mut copies, (mut trial, mut time)) = (1, run(1, true));
@@ -132,7 +132,7 @@ pub fn run(arguments: &Arguments) {
         servers.assert_all_commands_are_covered();
         for case in cases::data() {
             for target in [&servers.ours, &servers.valkey] {
-                Session::open(target, case, size).run(0..1, 1, false);
+                Session::open(target, case, size).run(0..1, false);
             }
         }
         let measure = |case| servers.measure(case, size, arguments.rounds);

@@ -107,15 +107,15 @@ impl Session<'_> {
         session
     }
 
-    /// Runs each stage for all copies, in pipelines of `depth`. Asking for the log's size disturbs the CPU's caches.
-    pub fn run(&mut self, serials: Range<u64>, depth: usize, counts_log: bool) -> Cost {
+    /// Runs each stage for all copies, and returns the cost of one. Asking for the log's size disturbs the CPU's caches.
+    pub fn run(&mut self, serials: Range<u64>, counts_log: bool) -> Cost {
         let (mut total, size, [_, errors]) = (Cost::default(), self.size, self.counters());
         let copies = (0..).zip(serials);
         let copies = Vec::from_iter(copies.map(|(number, serial)| Instance { size, number, serial }));
         for at in 0..self.stages.len() {
             let is_measured = self.stages[at].is_measured;
             let log_bytes = (is_measured && counts_log).then(|| self.counters()[0]);
-            let cpu_time = self.run_stage(at, &copies, depth);
+            let cpu_time = self.run_stage(at, &copies);
             if is_measured {
                 total.cpu_us += cpu_time.as_secs_f64() * 1e6 / copies.len() as f64;
             }
@@ -135,17 +135,14 @@ impl Session<'_> {
     }
 
     /// Returns the server's CPU time.
-    fn run_stage(&mut self, at: usize, copies: &[Instance], depth: usize) -> Duration {
+    fn run_stage(&mut self, at: usize, copies: &[Instance]) -> Duration {
         let stage = &self.stages[at];
         let encode = |copy: &Instance| self.encode(&copy.commands(&stage.words));
         let requests: Vec<_> = copies.iter().map(encode).collect();
         if !stage.has_own_connections {
-            let end = self.encode(&[vec!["PING".into(), END.into()]]);
-            let pipelines = Vec::from_iter(
-                requests
-                    .chunks(depth)
-                    .map(|all| [all.concat(), end.clone()].concat()),
-            );
+            let pipeline =
+                |all: &[Vec<u8>]| [all.concat(), self.encode(&[vec!["PING".into(), END.into()]])].concat();
+            let pipelines = Vec::from_iter(requests.chunks(self.case.depth()).map(pipeline));
             let before = self.settle();
             pipelines.iter().for_each(|pipeline| self.exchange(pipeline));
             return self.settle().saturating_sub(before);
@@ -228,14 +225,11 @@ impl Session<'_> {
 
     /// The bytes of the log, and the number of error replies.
     fn counters(&mut self) -> [u64; 2] {
-        let (section, log) = match self.target.is_raftline {
-            true => ("memory", "mem_log:"),
-            false => ("persistence", "aof_current_size:"),
-        };
-        let info = self.info(&[section, "stats"]);
-        [log, "total_error_replies:"].map(|name| {
+        let info = self.info(&["persistence", "stats"]);
+        // Older releases do not report the size of their log.
+        ["aof_current_size:", "total_error_replies:"].map(|name| {
             let value = info.lines().find_map(|line| line.strip_prefix(name));
-            value.expect(name).parse().unwrap()
+            value.map_or(0, |value| value.parse().unwrap())
         })
     }
 }

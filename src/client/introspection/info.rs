@@ -286,6 +286,7 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
         format!("rdb_current_bgsave_time_sec:{current}"),
         format!("aof_last_rewrite_time_sec:{last}"),
         format!("aof_current_rewrite_time_sec:{current}"),
+        format!("aof_current_size:{}", service.node.resources().log_bytes),
     ];
     section.extend(zeros("async_loading rdb_last_cow_size aof_last_cow_size"));
     section

@@ -23,6 +23,9 @@ pub(crate) struct Resources {
     pub disk_total_bytes: Option<u64>,
     /// `storage.min_free_space`.
     pub disk_reserve_bytes: u64,
+    /// The applied entries that the newest snapshot does not cover.
+    #[serde(skip)]
+    pub log_bytes: u64,
     pub leases: u64,
     /// For how long each reason has delayed writes on this node.
     #[serde(skip)]

@@ -99,6 +99,7 @@ impl<C> Replica<C> {
             disk_free_bytes: Some(self.space.free_bytes()).filter(|bytes| *bytes < u64::MAX),
             disk_total_bytes: self.space.size_bytes(),
             disk_reserve_bytes: options.min_free_space_bytes,
+            log_bytes: self.cx.raft.log_bytes_after_snapshot() as u64,
             leases: self.cx.store.leases_len() as u64,
             write_delay_ms: self.sequencer.delay_totals(),
             slow_to_accept: self.registrar.slow_nodes(self.cx.now.ticks),
