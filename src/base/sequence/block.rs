@@ -139,8 +139,9 @@ impl Block {
     /// The number of items below `probe` in a sorted block.
     pub(super) fn rank(&self, probe: &[u8]) -> usize {
         // These loads miss the cache together. Those of the search would do so one after the other.
-        let lines = self.data().iter().take(MAX_BYTES).step_by(CACHE_LINE_BYTES);
-        std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
+        let lines = self.data().as_chunks::<CACHE_LINE_BYTES>().0.iter();
+        let lines = lines.take(MAX_BYTES / CACHE_LINE_BYTES);
+        std::hint::black_box(lines.fold(0, |all, line| all ^ line[0]));
         let Run { items, offsets, .. } = self.run();
         let first_is_below = self.len > 0 && is_below(self.item(0), probe);
         let (mut low, mut size) = (0, offsets.len());

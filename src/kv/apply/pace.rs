@@ -74,7 +74,8 @@ impl Estimate {
         let (work, added) = match (cost.source, op) {
             // `COPY` shares the value with its source.
             (Source::Copied(_), Some(op)) if !matches!(op.scope(), Scope::KeysAcross(..)) => {
-                (u64::MAX, u64::MAX)
+                let work = self.combine(db, op.scope(), is_first).saturating_add(moved);
+                (work, work)
             }
             (Source::Edited(work), _) => ((self.added / STORED_BYTE_WORK).saturating_add(work as u64), 0),
             (_, Some(op)) if cost.reach > 0 => (self.reach(db, op, cost.reach, is_first), 0),
@@ -125,6 +126,16 @@ impl Estimate {
         let keys = scope.keys().filter(|_| db.store().bytes() > LARGE_STATE_BYTES);
         keys.map(|key| db.get(key).map_or(0, of_record))
             .fold(self.added / STORED_BYTE_WORK, u64::saturating_add)
+    }
+
+    /// The work of storing a result, if that is computed from named collections. It may look up each element in each.
+    fn combine(&self, db: Db<'_>, scope: Scope<'_>, is_first: bool) -> u64 {
+        let mut records = scope.keys().filter_map(|key| db.get(key));
+        if !is_first || records.any(|record| record.collection().is_none()) {
+            return u64::MAX;
+        }
+        let passes = 1 + scope.keys().count() as u64;
+        self.scan(db, scope, u64::MAX).saturating_mul(passes)
     }
 
     /// The work of a write on the stored elements that it does not name.
@@ -283,6 +294,8 @@ mod tests {
             "LREM l -1 2",
             "BLMOVE l m LEFT RIGHT 0",
             "COPY z y",
+            "ZUNIONSTORE y 2 small small",
+            "SORT small ALPHA STORE m",
             "SETBIT b 100000 1; PFADD p a",
             "DEL z l s",
             "ZPOPMIN z; SPOP s; RPUSH l a; ZREMRANGEBYSCORE small 0 5; ZCARD small",

@@ -408,7 +408,8 @@ impl Budget {
         self.spend(VISIT_BYTES + element.len())
     }
 
-    /// [Visits](Budget::visit) elements whose lengths add up to `bytes`. It reads them only if they exceed the budget.
+    /// [Visits](Budget::visit) elements whose lengths add up to `bytes`. It reads them only to find where the budget
+    /// of an entry ends, because the rest of that is left to other commands.
     pub(in crate::kv) fn visit_all(
         &mut self,
         bytes: usize,
@@ -416,6 +417,7 @@ impl Budget {
     ) -> Result<(), Error> {
         match (VISIT_BYTES * elements.len() + bytes) as u64 {
             work if work <= self.work_max - self.work => self.pay(work),
+            _ if matches!(self.limit, WorkLimit::Slice(..)) => Err(self.too_much_work()),
             _ => elements.try_for_each(|element| self.visit(element.as_ref())),
         }
     }
@@ -648,6 +650,19 @@ mod tests {
         assert_eq!(budget.trim(|budget| budget.lookups(1 << 30)), Ok(()));
         assert_eq!(budget.lookups(1 << 20), Ok(()));
         assert!(budget.trim(|budget| budget.lookups(1)).is_err());
+    }
+
+    #[test]
+    fn visiting_elements_at_once_leaves_what_visiting_each_does() {
+        let elements = [[0; 100]; 10];
+        for left in [0, 1000, 1639, 1640, 2000] {
+            let mut each = Budget::for_entry(false, WorkLimit::Level2);
+            each.spend(BASE_WORK_BYTES as usize - left).unwrap();
+            let mut all = each.clone();
+            let expected = elements.iter().try_for_each(|element| each.visit(element));
+            assert_eq!(all.visit_all(1000, elements.iter()), expected);
+            assert_eq!(all.work_done(), each.work_done());
+        }
     }
 
     #[test]

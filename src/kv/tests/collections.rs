@@ -7,8 +7,8 @@ use support::collection_commands::Generator;
 
 use crate::kv::commands::generic::describe::{Describe, Property};
 use crate::kv::{
-    Control, DbIndex, Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Statement, Store,
-    User, Write,
+    Budget, Control, DbIndex, Dedup, FeatureLevel, History, LogEntry, Mutation, Reply, Restore, Statement,
+    Store, User, Write,
 };
 
 fn parse(words: Vec<String>) -> Option<Statement> {
@@ -493,5 +493,45 @@ fn sets_of_any_form_intersect_and_differ_alike() {
         );
         write(store, "SDIFFSTORE d a b");
         assert_eq!(read(store, "SCARD d"), (first - common).to_string());
+    }
+}
+
+#[test]
+fn an_unsorted_page_costs_only_its_elements_unless_other_nodes_run_it() {
+    let pairs = String::from_iter((0..300).map(|n| format!(" {n} {n}")));
+    let store = store_with(&format!("RPUSH l {}; ZADD z{pairs}", numbers(300)));
+    for key in ["l", "z"] {
+        let Statement::Read(read) = statement(&format!("SORT {key} BY nosort DESC LIMIT 1 2")) else {
+            panic!()
+        };
+        let work = |mut budget: Budget| {
+            let reply = (store.db(DbIndex::ZERO)).read_within(&read, &User::ANONYMOUS, 0, &mut budget);
+            assert_eq!(strings(reply), ["298", "297"]);
+            budget.work_done()
+        };
+        assert!(work(Budget::for_single_read(None, 0)) < 1000);
+        // A lookup and a visit for each element, their 790 digits, and the reply.
+        let replicated = 300 * (1024 + 64) + 790 + 2 * (128 + 3);
+        assert_eq!(work(Budget::for_reads(store.work_limit(None))), replicated);
+    }
+}
+
+#[test]
+fn ranges_by_name_are_exact_at_a_name_and_at_its_prefix() {
+    for len in [20, 300] {
+        let mut store = store_with(&format!(
+            "ZADD z{} 5 12\0",
+            String::from_iter((0..len).map(|n| format!(" 5 {n}")))
+        ));
+        for (bounds, expected) in [
+            ("[12 [12", &["12"][..]),
+            ("(12 (120", &["12\0"]),
+            ("(12 (12\0", &[]),
+        ] {
+            assert_eq!(
+                strings(run(&mut store, &format!("ZRANGEBYLEX z {bounds}"))),
+                expected
+            );
+        }
     }
 }

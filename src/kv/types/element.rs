@@ -19,16 +19,24 @@ enum Repr<'a> {
     Decoded(u8, [u8; DECODED_MAX_BYTES]),
 }
 
-impl<'a> Element<'a> {
-    pub(super) fn decimal(mut number: u64) -> Element<'a> {
-        let (mut digits, mut start) = ([0; DECODED_MAX_BYTES], DECODED_MAX_BYTES as u8);
-        for digit in digits.iter_mut().rev() {
-            (*digit, number, start) = (b'0' + (number % 10) as u8, number / 10, start - 1);
-            if number == 0 {
-                break;
-            }
+/// Writes a number in decimal at the end of a buffer that can hold it. Returns the index of the first digit.
+#[inline]
+pub(super) fn put_digits(buffer: &mut [u8], mut number: u64) -> usize {
+    for (index, digit) in buffer.iter_mut().enumerate().rev() {
+        (*digit, number) = (b'0' + (number % 10) as u8, number / 10);
+        if number == 0 {
+            return index;
         }
-        Element(Repr::Decoded(start, digits))
+    }
+    0
+}
+
+impl<'a> Element<'a> {
+    #[inline]
+    pub(super) fn decimal(number: u64) -> Element<'a> {
+        let mut digits = [0; DECODED_MAX_BYTES];
+        let start = put_digits(&mut digits, number);
+        Element(Repr::Decoded(start as u8, digits))
     }
 
     #[inline]

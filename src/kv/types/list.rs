@@ -79,7 +79,12 @@ impl List {
     pub(in crate::kv) fn content_bytes(&self, range: Range<usize>) -> usize {
         match &self.0 {
             Form::Packed(_) => self.range(range).map(Element::len).sum(),
-            Form::Paged(paged) => paged.items.content_bytes(range),
+            Form::Paged(paged) if range.len() <= self.len() / 2 => paged.items.content_bytes(range),
+            Form::Paged(paged) => {
+                let others =
+                    [0..range.start, range.end..self.len()].map(|range| paged.items.content_bytes(range));
+                paged.summary.bytes - self.len() * ELEMENT_BYTES - others.iter().sum::<usize>()
+            }
         }
     }
 
@@ -160,7 +165,7 @@ impl List {
         }
     }
 
-    /// Removes all but this range, which must exist. It hashes the elements that go, or those that stay if that is less.
+    /// Removes all but this range, which must exist. It hashes the removed elements, or the kept ones if fewer.
     pub(in crate::kv) fn trim(&mut self, kept: Range<usize>) {
         let removed = [kept.end..self.len(), 0..kept.start];
         let size = || self.content_bytes(kept.clone()) + kept.len() * ELEMENT_BYTES;
@@ -391,7 +396,8 @@ mod tests {
     #[test]
     fn changes_in_bulk_keep_the_summary_of_the_elements() {
         for lengths in [0..4, 126..131, 0..1500] {
-            let (rng, mut list, mut model) = (&mut Rng::new(lengths.end), List::default(), Vec::new());
+            let (rng, mut list, mut model) =
+                (&mut Rng::new(lengths.end), List::default(), Vec::<Vec<u8>>::new());
             for step in 0..100 {
                 let count = 1 << rng.below(9);
                 let mut element = |_| {
@@ -402,6 +408,8 @@ mod tests {
                 let mut ends = [0; 2].map(|_| rng.below(model.len() as u64 + 1) as usize);
                 ends.sort_unstable();
                 let [start, end] = ends;
+                let bytes: usize = model[start..end].iter().map(Vec::len).sum();
+                assert_eq!(list.content_bytes(start..end), bytes);
                 match step % 5 {
                     0 => {
                         list.push_all(&new, false);

@@ -356,3 +356,18 @@ pub(in crate::kv::commands) fn remove<'a, F: Family<Data = Table>>(
         db.edit::<F>(key, event, |table| table.remove_all(names, drop)),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_picks_from_the_same_seed_extend_fewer() {
+        for len in [1, 9, 200] {
+            let all = distinct_below(len, len, Rng::new(7));
+            for count in 0..len {
+                assert_eq!(distinct_below(len, count, Rng::new(7)), all[..count]);
+            }
+        }
+    }
+}

@@ -104,6 +104,8 @@ impl Cut {
         match self {
             Cut::Start => 0,
             Cut::End => set.len(),
+            Cut::BelowScore(score) if score.get() == f64::NEG_INFINITY => 0,
+            Cut::AboveScore(score) if score.get() == f64::INFINITY => set.len(),
             Cut::BelowScore(score) => set.rank(&[], *score),
             Cut::AboveScore(score) => set.rank_after(*score),
             Cut::BelowName(name) => match set.common_score() {

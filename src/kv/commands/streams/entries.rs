@@ -200,7 +200,7 @@ impl WriteOp for StreamAdd {
                 Ok(())
             })?,
         }
-        Ok(Reply::Value(Bytes::copy_from_slice(&id.text())))
+        Ok(Reply::Value(id.text()))
     }
 
     fn describe(&self, line: &mut Line) {

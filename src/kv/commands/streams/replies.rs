@@ -7,7 +7,9 @@ use crate::kv::types::stream::{StreamEntry, reply_bytes};
 const SHOWN_NAME_BYTES: usize = 128;
 
 pub(super) fn id_reply(id: StreamId, budget: &mut Budget) -> Result<Reply, Error> {
-    budget.value(&id.text())
+    let text = id.text();
+    budget.output(text.len())?;
+    Ok(Reply::Value(text))
 }
 
 /// The ID, and the list of names and values.
@@ -15,7 +17,8 @@ pub(super) fn entry_reply(entry: StreamEntry<'_>, budget: &mut Budget) -> Result
     (0..2).try_for_each(|_| budget.output(0))?;
     let mut fields = Vec::new();
     for (name, value) in entry.fields() {
-        fields.extend([budget.value(name)?, budget.value(value)?]);
+        fields.push(budget.value(name)?);
+        fields.push(budget.value(value)?);
     }
     Ok(Reply::List(vec![
         id_reply(entry.id, budget)?,

@@ -218,10 +218,11 @@ impl Packed {
 
     /// The number of entries of a sorted set that sort before this one.
     pub(super) fn rank(&self, (name, value): Pair<'_>) -> usize {
-        let mut rows = self.iter();
+        let ordinal = |score: &[u8]| score.first_chunk().copied().map(u64::from_be_bytes);
+        let (mut rows, probe) = (self.iter(), (ordinal(value), name));
         self.columns().order.partition_point(|index| {
             let entry = rows.read(usize::from(*index));
-            entry.is_some_and(|own| (&*own.1, &*own.0) < (value, name))
+            entry.is_some_and(|(name, score)| (ordinal(&score), &*name) < probe)
         })
     }
 

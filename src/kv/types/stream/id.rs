@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use arrayvec::ArrayVec;
+use bytes::Bytes;
 
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::line::Line;
-use crate::kv::types::Element;
+use crate::kv::types::element::put_digits;
 
 /// A Unix time in milliseconds, and a sequence number within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,14 +36,12 @@ impl StreamId {
     }
 
     /// The same text as `to_string`, in a fraction of the time.
-    pub(in crate::kv) fn text(self) -> ArrayVec<u8, 41> {
-        let (mut text, parts) = (ArrayVec::new(), [self.ms, self.seq].map(Element::decimal));
-        let [ms, seq] = &parts;
-        for part in [&**ms, b"-", &**seq] {
-            // Two numbers of 20 digits fit.
-            _ = text.try_extend_from_slice(part);
-        }
-        text
+    pub(in crate::kv) fn text(self) -> Bytes {
+        // Two numbers of up to 20 digits, and the separator.
+        let mut text = [b'-'; 41];
+        let separator = put_digits(&mut text, self.seq) - 1;
+        let start = put_digits(text.split_at_mut(separator).0, self.ms);
+        Bytes::copy_from_slice(text.split_at(start).1)
     }
 
     pub(crate) fn next(self) -> Option<StreamId> {
@@ -85,5 +83,22 @@ impl Field for StreamId {
 
     fn size_hint(&self) -> usize {
         8
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_ways_to_format_an_id_agree() {
+        for id in [
+            StreamId::ZERO,
+            StreamId::new(10, 9),
+            StreamId::new(0, u64::MAX),
+            StreamId::MAX,
+        ] {
+            assert_eq!(id.text(), id.to_string());
+        }
     }
 }

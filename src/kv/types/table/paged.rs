@@ -76,7 +76,7 @@ impl Paged {
         with_item(name, &[], |prefix| find(&self.items, prefix).0)
     }
 
-    /// Stores the value if the name's old one, or its absence, meets the condition. Returns whether that added the name.
+    /// Stores the value if the name's old one, or its absence, meets the condition. Returns whether it is added.
     pub(super) fn insert_if(
         &mut self,
         (name, value): Pair<'_>,
