@@ -281,10 +281,10 @@ impl Change {
 
     /// Returns the reply for the field.
     fn apply_to(self, hash: &mut Table, field: &[u8], time_ms: u64) -> i64 {
-        if hash.get_at(field, time_ms).is_none() {
+        let Some(old_ms) = hash.expiry_at(field, time_ms) else {
             return NO_FIELD;
-        }
-        let new_ms = match (self, hash.expiry(field)) {
+        };
+        let new_ms = match (self, old_ms) {
             (Change::Persist, None) => return NO_EXPIRY,
             (Change::Persist, Some(_)) => None,
             (Change::Expire(at_ms, condition), old_ms) if !condition.holds(old_ms, at_ms) => {
@@ -331,11 +331,9 @@ impl Change {
         replies
     }
 
-    fn pay(self, hash: &Table, field: &[u8], time_ms: u64, budget: &mut Budget) -> Result<(), Error> {
-        (0..CHANGE_LOOKUPS).try_for_each(|_| budget.lookup(field))?;
-        // A value is hashed to remove it from the digest.
-        let removed = self.deletes(time_ms).then(|| hash.get(field)).flatten();
-        budget.spend(removed.map_or(0, Element::len))
+    /// The value that it removes from the hash, even if that is due.
+    fn removed<'a>(self, hash: &'a Table, field: &[u8], time_ms: u64) -> Option<Element<'a>> {
+        self.deletes(time_ms).then(|| hash.get(field)).flatten()
     }
 
     /// Executes a command that replies with a number for each field.
@@ -348,11 +346,17 @@ impl Change {
     ) -> Result<Reply, Error> {
         let (hash, time_ms) = (db.collection::<Hashes>(key)?, db.read().time_ms());
         for field in fields {
-            self.pay(hash, field, time_ms, budget)?;
+            pay(field, self.removed(hash, field, time_ms), budget)?;
             budget.output(0)?;
         }
         Ok(Reply::List(self.apply(db, key, fields.iter())))
     }
+}
+
+/// Pays for changing a field. A value that is removed or replaced is hashed to remove it from the digest.
+fn pay(field: &[u8], removed: Option<Element<'_>>, budget: &mut Budget) -> Result<(), Error> {
+    (0..CHANGE_LOOKUPS).try_for_each(|_| budget.lookup(field))?;
+    budget.spend(removed.map_or(0, Element::len))
 }
 
 impl NewExpiry {
@@ -412,8 +416,7 @@ impl WriteOp for HashSetExpire {
         let change = self.expiry.change(db.read(), "hsetex")?;
         for (field, value) in &self.pairs {
             budget.insert(field, value)?;
-            // The old value is hashed to remove it from the digest.
-            Change::DELETE.pay(hash, field, time_ms, budget)?;
+            pay(field, hash.get(field), budget)?;
         }
         let fields = self.pairs.iter().map(|(field, _)| field);
         let differs = |field: &Bytes| self.must_exist == Some(hash.get_at(field, time_ms).is_none());
@@ -452,12 +455,11 @@ fn get_and_change(
     let deletes = change.is_some_and(|change| change.deletes(time_ms));
     let (mut values, mut deleted) = (Vec::new(), BTreeSet::new());
     for field in fields {
-        change
-            .unwrap_or(Change::Persist)
-            .pay(hash, field, time_ms, budget)?;
-        let value = hash
-            .get_at(field, time_ms)
-            .filter(|_| !deletes || deleted.insert(field));
+        let stored = hash.get(field);
+        pay(field, stored.filter(|_| deletes), budget)?;
+        // The hash saves comparisons of names.
+        let is_first = |_: &Element<'_>| !deletes || deleted.insert((Table::hash(field), field));
+        let value = stored.filter(|_| !hash.is_due(field, time_ms)).filter(is_first);
         values.push(budget.value_or_nil(value.as_deref())?);
     }
     if let Some(change) = change {
@@ -493,7 +495,7 @@ impl ReadOp for HashExpiries {
         let reply = |field: &Bytes| {
             budget.lookup(field)?;
             budget.output(0)?;
-            let ms = match hash.get_at(field, db.time_ms()).map(|_| hash.expiry(field)) {
+            let ms = match hash.expiry_at(field, db.time_ms()) {
                 None => return Ok(Reply::Integer(NO_FIELD)),
                 Some(None) => return Ok(Reply::Integer(NO_EXPIRY)),
                 // A field that exists has at least 1 ms left.

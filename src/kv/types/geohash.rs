@@ -84,12 +84,14 @@ impl Point {
     }
 
     /// The standard geohash, whose grid reaches the poles. As in Redis, the last of the 11 characters is always `0`.
-    pub(in crate::kv) fn geohash(self) -> Vec<u8> {
+    pub(in crate::kv) fn geohash(self) -> [u8; 11] {
         const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-        let hash = self.cell(BITS, 90.0).hash();
-        let digits =
-            (1..=10).filter_map(|at| DIGITS.get((hash >> (2 * BITS - 5 * at)) as usize % DIGITS.len()));
-        digits.copied().chain(*b"0").collect()
+        let (hash, mut text) = (self.cell(BITS, 90.0).hash(), [b'0'; 11]);
+        for (at, digit) in (1..=10).zip(&mut text) {
+            let value = (hash >> (2 * BITS - 5 * at)) as usize % DIGITS.len();
+            *digit = DIGITS.get(value).copied().unwrap_or(*digit);
+        }
+        text
     }
 
     /// The great-circle distance in meters, by the haversine formula.

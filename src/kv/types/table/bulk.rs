@@ -78,10 +78,11 @@ impl Table {
         match self.packed().filter(|_| names.len() > 1) {
             None => names.for_each(|name| report(self.remove(name.as_ref()))),
             Some(packed) => {
-                let mut indexes = Vec::new();
+                let (mut indexes, mut is_removed) = (Vec::new(), vec![false; packed.len()]);
                 for name in names {
                     let (index, value) = locate(packed, name.as_ref());
-                    let is_present = value.is_some() && !indexes.contains(&index);
+                    let flag = value.and(is_removed.get_mut(index));
+                    let is_present = flag.is_some_and(|flag| !std::mem::replace(flag, true));
                     indexes.extend(is_present.then_some(index));
                     report(is_present);
                 }

@@ -42,12 +42,19 @@ impl Expiries {
 
     fn set(&mut self, name: &[u8], time_ms: u64) {
         let indexes = &mut **self.0.get_or_insert_default();
-        match indexes.get(name) {
+        let (entry, mut old_ms) = ((Element::from(name), Element::word(time_ms.to_be_bytes())), None);
+        let mut note_old = |old: Option<&[u8]>, _: &[u8]| {
+            old_ms = old.and_then(time);
+            true
+        };
+        indexes
+            .by_name
+            .insert_all([entry].into_iter(), Some(&mut note_old));
+        match old_ms {
             Some(old_ms) if old_ms == time_ms => return,
             Some(old_ms) => indexes.remove_by_time(old_ms, name),
             None => {}
         }
-        indexes.by_name.insert(name, &time_ms.to_be_bytes());
         let by_time = &mut indexes.by_time;
         with_item(time_ms, name, |item| by_time.insert(by_time.rank(item), item));
     }
@@ -109,6 +116,14 @@ impl Table {
     #[inline]
     pub(in crate::kv) fn expiry(&self, name: &[u8]) -> Option<u64> {
         self.indexes()?.get(name)
+    }
+
+    /// The expiry, or its absence, of a field that exists and is not due.
+    pub(in crate::kv) fn expiry_at(&self, name: &[u8], time_ms: u64) -> Option<Option<u64>> {
+        match self.expiry(name) {
+            Some(at_ms) => (at_ms > time_ms).then_some(Some(at_ms)),
+            None => self.get(name).map(|_| None),
+        }
     }
 
     /// Sets or removes the expiry of a field that must be present. A time must not be 0.

@@ -14,6 +14,7 @@ mod order;
 mod paged;
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -333,10 +334,32 @@ fn locate<'a>(packed: &'a Packed, name: &[u8]) -> (usize, Option<Element<'a>>) {
             .find(name)
             .map_or((packed.len(), None), |(index, value)| (index, Some(value)));
     }
-    let key = sort_key(name.into());
-    let index = packed.partition_point(|own| sort_key(own) < key);
-    let found = packed.range(index..index + 1).find(|(own, _)| **own == *name);
-    (index, found.map(|(_, value)| value))
+    locate_by_hash(packed, name)
+}
+
+/// The same in a large set. Hashes are uniform, so a few interpolations mostly find the name. It then bisects.
+fn locate_by_hash<'a>(packed: &'a Packed, name: &[u8]) -> (usize, Option<Element<'a>>) {
+    const INTERPOLATIONS_MAX: usize = 8;
+    let (key, mut rows, mut steps) = (sort_key(name.into()), packed.iter(), 0);
+    let (hash, mut indexes, mut hashes) = (u64::from(key.0), 0..packed.len(), 0..1_u64 << u32::BITS);
+    while !indexes.is_empty() {
+        let offset = match steps < INTERPOLATIONS_MAX {
+            true => ((hash - hashes.start) * indexes.len() as u64 / (hashes.end - hashes.start)) as usize,
+            false => indexes.len() / 2,
+        };
+        let index = indexes.start + offset;
+        let Some((own, value)) = rows.read(index) else {
+            break;
+        };
+        let own = sort_key(own);
+        match own.cmp(&key) {
+            Ordering::Less => (indexes.start, hashes.start) = (index + 1, own.0.into()),
+            Ordering::Equal => return (index, Some(value)),
+            Ordering::Greater => (indexes.end, hashes.end) = (index, u64::from(own.0) + 1),
+        }
+        steps += 1;
+    }
+    (indexes.start, None)
 }
 
 fn unpack(layout: Layout, mut entries: Vec<Entry<'_>>) -> Paged {

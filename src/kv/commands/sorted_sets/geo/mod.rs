@@ -149,7 +149,8 @@ impl ReadOp for Positions {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let set = db.collection::<SortedSets>(&self.key)?;
         let reply = |member: &Bytes| match position_of(set, member, budget)? {
-            position if self.as_hashes => budget.value_or_nil(position.map(Point::geohash).as_deref()),
+            Some(point) if self.as_hashes => budget.value(&point.geohash()),
+            None if self.as_hashes => budget.value_or_nil(None),
             Some(point) => position_reply(point, budget),
             None => budget.output(0).map(|()| Reply::null_array()),
         };
