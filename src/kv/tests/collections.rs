@@ -523,13 +523,9 @@ fn ranges_by_name_are_exact_at_a_name_and_at_its_prefix() {
             "ZADD z{} 5 12\0",
             String::from_iter((0..len).map(|n| format!(" 5 {n}")))
         ));
-        for (bounds, expected) in [
-            ("[12 [12", &["12"][..]),
-            ("(12 (120", &["12\0"]),
-            ("(12 (12\0", &[]),
-        ] {
+        for (bounds, expected) in [("[12 [12", "12"), ("(12 (120", "12\0"), ("(12 (12\0", "")] {
             assert_eq!(
-                strings(run(&mut store, &format!("ZRANGEBYLEX z {bounds}"))),
+                strings(run(&mut store, &format!("ZRANGEBYLEX z {bounds}"))).join(" "),
                 expected
             );
         }
