@@ -39,7 +39,7 @@ pub(crate) struct Budget {
     pub buffer_bytes: usize,
     /// The strings of the reply, plus 32 bytes for each element.
     pub reply_bytes: usize,
-    /// The instructions between two checks of this budget. Each check costs about as much as eight simple instructions.
+    /// The instructions between two checks of this budget. Each check costs about as much as four simple instructions.
     /// One instruction may process any string in the heap, so this times `memory_bytes` bounds an uninterrupted run.
     pub check_interval: u32,
 }

@@ -3,17 +3,15 @@
 mod chunks;
 mod functions;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use mlua::state::{GcIncParams, GcMode};
-use mlua::{Function, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value};
 
 use super::api::{Budget, Host, Invocation, Outcome};
 use super::cache::Cache;
 use super::library::Libraries;
-use super::runtime::{Compiler, Context, Fallible, Limit, c_text, to_reply};
+use super::runtime::{Call, Compiler, Fallible, Interpreter, Limit, Stored, Value, c_text, to_reply};
 use crate::kv::{Error, Reply, Sha};
 use chunks::Kind;
 pub(crate) use chunks::compilations;
@@ -22,140 +20,109 @@ pub(super) use chunks::{bytecode_bytes, clear_bytecode, limit_bytecode};
 const CHUNK_NAME: &str = "@user_script";
 const LIBRARY_CHUNK_NAME: &str = "@user_function";
 /// How many stack frames are searched for the line that failed.
-const FRAMES_MAX: usize = 16;
+const FRAMES_MAX: u8 = 16;
 /// The heap that an idle engine may keep besides its cache. It may keep half of what a larger cache takes, so that
 /// the cost of collections per script does not grow with the cache.
 const IDLE_BYTES_MAX: usize = 1 << 20;
 const ARGUMENTS_PER_POLL: usize = 64;
-/// The size of the heap, in percent of its live data, at which a collection starts. Each marks all libraries and cached
-/// scripts. The memory limit and [`IDLE_BYTES_MAX`] may start one earlier.
-const GC_PAUSE_PERCENT: i32 = 400;
+/// The slot of the error handler, while a script runs.
+const HANDLER: usize = 1;
 
 /// Its methods return `Err` when the script is aborted.
 pub(super) struct Engine {
-    context: Rc<Context>,
     compiler: Compiler,
     libraries: Libraries,
-    /// Registry keys, because mlua has only about 8000 handles, which library calls need for their arguments.
-    chunks: Cache<(Sha, Kind), RegistryKey>,
-    /// The real globals. Scripts see a read-only view.
-    globals: Table,
-    /// `KEYS` and `ARGV`.
-    input_names: [LuaString; 2],
-    xpcall: Function,
+    chunks: RefCell<Cache<(Sha, Kind), Stored>>,
     /// The error handler, which sets `failed_line`.
-    locate: Function,
+    locate: Stored,
     failed_line: Rc<Cell<Option<usize>>>,
-    lua: Lua,
+    lua: Interpreter,
 }
 
 impl Engine {
-    pub(super) fn new(cache_bytes: usize) -> mlua::Result<Engine> {
-        let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-        lua.gc_set_mode(GcMode::Incremental(
-            GcIncParams::default().pause(GC_PAUSE_PERCENT),
-        ));
-        let globals = lua.globals();
-        let xpcall = globals.get("xpcall")?;
-        let context = Rc::new(Context::new(&lua)?);
+    pub(super) fn new(cache_bytes: usize) -> Fallible<Engine> {
+        let lua = Interpreter::new()?;
         let compiler = Compiler::new(&lua)?;
-        let libraries = Libraries::install(&lua, &context, &compiler)?;
+        let libraries = Libraries::install(&lua, &compiler)?;
         let failed_line = Rc::new(Cell::new(None));
         let line = failed_line.clone();
-        let locate = lua.create_function(move |lua, error: Value| {
-            line.set(current_line(lua));
-            Ok(error)
-        })?;
+        let locate = move |call: &mut Call<'_>| {
+            line.set(current_line(call));
+            call.push_copy(1)
+        };
         Ok(Engine {
-            context,
             compiler,
             libraries,
-            chunks: Cache::new(cache_bytes),
-            globals,
-            input_names: [lua.create_string("KEYS")?, lua.create_string("ARGV")?],
-            xpcall,
-            locate,
+            chunks: RefCell::new(Cache::new(cache_bytes)),
+            locate: lua.function(Box::new(locate), None)?,
             failed_line,
             lua,
         })
     }
 
-    pub(super) fn check(
-        &mut self,
-        sha: Sha,
-        source: &[u8],
+    /// Runs `work` with the host connected, and with only the error handler on the stack.
+    fn invoke<T>(
+        &self,
         host: &mut dyn Host,
-    ) -> Result<Result<(), Error>, Error> {
-        let context = self.context.clone();
-        let result = context
-            .bridge()
-            .lend(host, || self.chunk(sha, Kind::Script, source));
-        Ok(context.finish(result)?.map(drop))
-    }
-
-    pub(super) fn run(&mut self, invocation: &Invocation<'_>, host: &mut dyn Host) -> Result<Outcome, Error> {
-        let context = self.context.clone();
+        work: impl FnOnce(&mut Call<'_>) -> Fallible<T>,
+    ) -> Result<T, Error> {
+        let context = self.lua.context();
         let result = context.bridge().lend(host, || {
-            let function = match invocation.callee {
-                Some(callee) => self.bound_function(invocation, callee)?,
-                None => self.chunk(invocation.sha, Kind::Script, invocation.source)?,
-            };
-            match function {
-                Ok(function) => self.execute(&function, invocation),
-                Err(error) => Ok(Outcome::Rejected(error)),
-            }
+            self.lua
+                .with(|call| call.push_stored(&self.locate).and_then(|()| work(call)))
         });
         context.finish(result)
     }
 
-    fn execute(&self, function: &Function, invocation: &Invocation<'_>) -> Fallible<Outcome> {
-        for (name, strings) in self.input_names.iter().zip([invocation.keys, invocation.args]) {
-            // A function gets them as parameters.
-            let table = invocation.callee.is_none().then(|| self.sequence(strings));
-            self.globals.raw_set(name, table.transpose()?)?;
-        }
-        self.libraries.reset(invocation.seed);
-        let (returned, value): (bool, Value) = self.context.metered(&self.lua, invocation.budget, || {
-            Ok(self.xpcall.call((function, &self.locate))?)
-        })?;
-        Ok(if returned {
-            Outcome::Returned(to_reply(&self.context, value, self.libraries.is_resp3())?)
-        } else {
-            Outcome::Failed(self.error_reply(value, invocation)?)
+    pub(super) fn check(
+        &self,
+        sha: Sha,
+        source: &[u8],
+        host: &mut dyn Host,
+    ) -> Result<Result<(), Error>, Error> {
+        self.invoke(host, |call| self.push_chunk(call, sha, Kind::Script, source))
+    }
+
+    pub(super) fn run(&self, invocation: &Invocation<'_>, host: &mut dyn Host) -> Result<Outcome, Error> {
+        self.invoke(host, |call| {
+            let pushed = match invocation.callee {
+                Some(callee) => self.push_function_call(call, invocation, callee)?,
+                None => self.push_chunk(call, invocation.sha, Kind::Script, invocation.source)?,
+            };
+            match pushed {
+                Ok(()) => self.execute(call, invocation),
+                Err(error) => Ok(Outcome::Rejected(error)),
+            }
         })
     }
 
-    /// Lua hashes only some bytes of a long string, so creating many similar ones takes quadratic time.
-    fn sequence(&self, strings: &[Bytes]) -> Fallible<Table> {
-        let mut batches = strings.chunks(ARGUMENTS_PER_POLL);
-        let first = batches.next().unwrap_or_default();
-        let table = self.lua.create_sequence_from(first.iter().map(LuaString::wrap))?;
-        for batch in batches {
-            self.context.bridge().poll()?;
-            for string in batch {
-                table.raw_push(LuaString::wrap(string))?;
-            }
-        }
-        Ok(table)
+    /// Calls the function after the handler, with the values after it.
+    fn call(call: &mut Call<'_>, budget: Budget) -> Fallible<bool> {
+        let arguments = call.top().saturating_sub(HANDLER + 1);
+        call.metered(budget, |call| call.call(arguments, 1, Some(HANDLER)))
     }
 
-    fn error_message(&self, error: Value, budget: Budget) -> Fallible<String> {
-        let message = match self.context.caught(&self.lua, error)? {
-            Value::Table(table) => match self.lua.coerce_string(table.raw_get("err")?)? {
-                Some(text) => c_text(&text),
-                None => "ERR unknown error".into(),
-            },
-            Value::String(text) => format!("ERR {}", c_text(&text)),
-            other => format!("ERR {}", other.to_string()?),
-        };
-        if message.len() > budget.reply_bytes {
-            return Err(Limit::Reply.into());
+    fn execute(&self, call: &mut Call<'_>, invocation: &Invocation<'_>) -> Fallible<Outcome> {
+        call.push_globals()?;
+        let globals = call.top();
+        for (name, strings) in [("KEYS", invocation.keys), ("ARGV", invocation.args)] {
+            call.set_field(globals, name, |call| match invocation.callee {
+                // A function gets them as parameters.
+                Some(_) => call.push_nil(),
+                None => push_sequence(call, strings),
+            })?;
         }
-        Ok(message)
+        call.pop();
+        self.libraries.reset(invocation.seed);
+        Ok(if Engine::call(call, invocation.budget)? {
+            Outcome::Returned(to_reply(call, self.libraries.is_resp3())?)
+        } else {
+            Outcome::Failed(self.error_reply(call, invocation)?)
+        })
     }
 
-    fn error_reply(&self, error: Value, invocation: &Invocation<'_>) -> Fallible<Reply> {
-        let message = self.error_message(error, invocation.budget)?;
+    fn error_reply(&self, call: &mut Call<'_>, invocation: &Invocation<'_>) -> Fallible<Reply> {
+        let message = error_message(call, invocation.budget)?;
         let (name, chunk) = match invocation.callee {
             Some(callee) => (callee.name.escape_ascii().to_string(), LIBRARY_CHUNK_NAME),
             None => (invocation.sha.to_string(), CHUNK_NAME),
@@ -168,33 +135,64 @@ impl Engine {
         Ok(Reply::Error(Error::custom(text)))
     }
 
-    pub(super) fn limit_cache(&mut self, bytes: usize) {
-        self.chunks.set_max_bytes(bytes);
-        self.lua.expire_registry_values();
+    pub(super) fn limit_cache(&self, bytes: usize) {
+        self.chunks.borrow_mut().set_max_bytes(bytes);
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.lua.used_memory()
+        self.lua.context().heap.bytes()
     }
 
     /// Frees what a large script left behind. Returns `false` if only dropping the engine can do that.
     pub(super) fn release_memory(&self) -> bool {
-        let cached = self.chunks.bytes();
-        let is_small = || self.lua.used_memory() <= cached + (cached / 2).max(IDLE_BYTES_MAX);
-        is_small() || (self.lua.gc_collect().is_ok() && is_small())
+        let cached = self.chunks.borrow().bytes();
+        let is_small = || self.heap_bytes() <= cached + (cached / 2).max(IDLE_BYTES_MAX);
+        let collect = |call: &mut Call<'_>| call.release_dropped().map(|()| call.collect_garbage());
+        is_small() || (self.lua.with(collect).is_ok() && is_small())
     }
 }
 
+/// Strings with the same hash take quadratic time to create, so the host can interrupt this.
+fn push_sequence(call: &mut Call<'_>, strings: &[Bytes]) -> Fallible<()> {
+    let table = call.push_table(strings.len().min(ARGUMENTS_PER_POLL), 0)?;
+    for (index, string) in strings.iter().enumerate() {
+        if index > 0 && index.is_multiple_of(ARGUMENTS_PER_POLL) {
+            call.context.bridge().poll()?;
+        }
+        call.push_bytes(string)?;
+        call.set_element(table, index + 1)?;
+    }
+    Ok(())
+}
+
+/// Describes the error in the last slot.
+fn error_message(call: &mut Call<'_>, budget: Budget) -> Fallible<String> {
+    call.catch()?;
+    let slot = call.top();
+    let message = match call.last() {
+        Value::Table => match call.push_field(slot, "err")?.text() {
+            Some(text) => c_text(&text),
+            None => "ERR unknown error".into(),
+        },
+        Value::String(text) => format!("ERR {}", c_text(text)),
+        Value::Nil => "ERR nil".into(),
+        Value::Null => "ERR null".into(),
+        Value::Boolean(value) => format!("ERR {value}"),
+        value @ Value::Number(number) => match value.integer() {
+            Some(integer) => format!("ERR {integer}"),
+            None => format!("ERR {number}"),
+        },
+        other => format!("ERR {}: {:#x}", other.type_name(), call.address(slot)?),
+    };
+    if message.len() > budget.reply_bytes {
+        return Err(Limit::Reply.into());
+    }
+    Ok(message)
+}
+
 /// The line that the script's innermost function is executing.
-fn current_line(lua: &Lua) -> Option<usize> {
-    (1..=FRAMES_MAX).find_map(|level| {
-        lua.inspect_stack(level, |frame| {
-            frame.current_line().filter(|_| {
-                matches!(
-                    frame.source().source.as_deref(),
-                    Some(CHUNK_NAME | LIBRARY_CHUNK_NAME)
-                )
-            })
-        })?
-    })
+fn current_line(call: &Call<'_>) -> Option<usize> {
+    let mut locations = (1..=FRAMES_MAX).filter_map(|level| call.location(level));
+    let location = locations.find(|at| matches!(&*at.source, CHUNK_NAME | LIBRARY_CHUNK_NAME));
+    location.map(|at| at.line)
 }

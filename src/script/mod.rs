@@ -24,7 +24,7 @@ pub(crate) use library::REDIS_VERSION;
 
 use crate::kv::{Error, FunctionInfo, Sha};
 use engine::Engine;
-use runtime::{Limit, abort_reason};
+use runtime::{Fault, Limit};
 
 thread_local! {
     static ENGINE: Cell<Option<Box<Engine>>> = const { Cell::new(None) };
@@ -56,7 +56,7 @@ pub(crate) fn register(
 pub(crate) fn limit_code(bytes: usize) {
     engine::limit_bytecode(bytes / 4);
     CACHE_BYTES.set(bytes / 2);
-    if let Some(mut engine) = ENGINE.take() {
+    if let Some(engine) = ENGINE.take() {
         engine.limit_cache(bytes / 2);
         ENGINE.set(engine.release_memory().then_some(engine));
     }
@@ -76,12 +76,12 @@ pub(crate) fn code_bytes() -> usize {
     heap_bytes + engine::bytecode_bytes()
 }
 
-fn with_engine<T>(work: impl FnOnce(&mut Engine) -> Result<T, Error>) -> Result<T, Error> {
-    let mut engine = match ENGINE.take() {
+fn with_engine<T>(work: impl FnOnce(&Engine) -> Result<T, Error>) -> Result<T, Error> {
+    let engine = match ENGINE.take() {
         Some(engine) => engine,
-        None => Box::new(Engine::new(CACHE_BYTES.get()).map_err(|error| abort_reason(&error))?),
+        None => Box::new(Engine::new(CACHE_BYTES.get()).map_err(Fault::into_error)?),
     };
-    let result = work(&mut engine);
+    let result = work(&engine);
     if engine.release_memory() {
         ENGINE.set(Some(engine));
     }

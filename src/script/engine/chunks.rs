@@ -4,8 +4,6 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-use mlua::Function;
-
 use super::{CHUNK_NAME, Engine, LIBRARY_CHUNK_NAME};
 use crate::base::lock;
 use crate::kv::{Error, Sha};
@@ -13,7 +11,7 @@ use crate::script::api::Budget;
 use crate::script::cache::Cache;
 use crate::script::flags::Flags;
 use crate::script::header;
-use crate::script::runtime::{Chunk, Fallible};
+use crate::script::runtime::{Call, Fallible};
 
 /// The bound until a node sets one.
 const BYTECODE_MAX_BYTES: usize = 8 << 20;
@@ -50,33 +48,44 @@ pub(super) enum Kind {
 impl Engine {
     /// The inner error describes invalid source. Only the host limits this work, and not the script's budget, so that
     /// the result of a script does not depend on the caches.
-    pub(super) fn chunk(&mut self, sha: Sha, kind: Kind, source: &[u8]) -> Fallible<Result<Function, Error>> {
-        if let Some(key) = self.chunks.get((sha, kind)) {
-            return Ok(Ok(self.lua.registry_value(key)?));
+    pub(super) fn push_chunk(
+        &self,
+        call: &mut Call<'_>,
+        sha: Sha,
+        kind: Kind,
+        source: &[u8],
+    ) -> Fallible<Result<(), Error>> {
+        if let Some(function) = self.chunks.borrow_mut().get((sha, kind)) {
+            return call.push_stored(function).map(Ok);
         }
-        let load = || {
-            self.context
-                .metered(&self.lua, Budget::default(), || self.load(sha, kind, source))
-        };
-        let Chunk { function, bytes } = match self.context.bridge().preparing(load)? {
-            Ok(chunk) => chunk,
+        let bridge = call.context.bridge();
+        let load = || call.metered(Budget::default(), |call| self.load(call, sha, kind, source));
+        let bytes = match bridge.preparing(load)? {
+            Ok(bytes) => bytes,
             Err(error) => return Ok(Err(error)),
         };
+        let function = call.top();
         if kind == Kind::Library {
-            function.set_environment(self.libraries.functions.environment.clone())?;
+            call.push_stored(&self.libraries.functions.environment)?;
+            call.set_environment(function)?;
         }
-        self.chunks
-            .insert((sha, kind), self.lua.create_registry_value(&function)?, bytes);
-        self.lua.expire_registry_values();
-        Ok(Ok(function))
+        call.push_copy(function)?;
+        self.chunks.borrow_mut().insert((sha, kind), call.store()?, bytes);
+        call.release_dropped().map(Ok)
     }
 
-    fn load(&self, sha: Sha, kind: Kind, source: &[u8]) -> Fallible<Result<Chunk, Error>> {
+    fn load(
+        &self,
+        call: &mut Call<'_>,
+        sha: Sha,
+        kind: Kind,
+        source: &[u8],
+    ) -> Fallible<Result<usize, Error>> {
         let bytecode = lock(&BYTECODE).get((sha, kind)).cloned();
         if let Some(bytecode) = bytecode
-            && let Ok(chunk) = self.compiler.restore(&self.lua, &self.context, &bytecode)?
+            && let Ok(bytes) = self.compiler.restore(call, &bytecode)?
         {
-            return Ok(Ok(chunk));
+            return Ok(Ok(bytes));
         }
         let (code, name, subject) = match kind {
             Kind::Script => match Flags::split(source) {
@@ -85,12 +94,10 @@ impl Engine {
             },
             Kind::Library => (header::body(source), LIBRARY_CHUNK_NAME, "function"),
         };
-        let compiled = self
-            .compiler
-            .compile(&self.lua, &self.context, code, name.as_bytes())?;
-        if let Ok(chunk) = &compiled {
+        let compiled = self.compiler.compile(call, code, name.as_bytes())?;
+        if compiled.is_ok() {
             COMPILATIONS.fetch_add(1, Relaxed);
-            let bytecode: Arc<[u8]> = chunk.function.dump(false).into();
+            let bytecode: Arc<[u8]> = call.dump()?.into();
             let bytes = bytecode.len();
             lock(&BYTECODE).insert((sha, kind), bytecode, bytes);
         }

@@ -2,17 +2,20 @@
 
 use crate::script::runtime::{Call, Fallible, Module};
 
-pub(super) fn install(module: &Module<'_>) -> mlua::Result<()> {
-    let unary = |name, apply: fn(i32) -> i32| module.define(name, move |call| bits(call, 1).map(apply));
+pub(super) fn install(module: &Module<'_>) -> Fallible<()> {
+    let unary = |name, apply: fn(i32) -> i32| {
+        module.define(name, move |call| call.push_number(apply(bits(call, 1)?).into()))
+    };
     unary("tobit", |value| value)?;
     unary("bnot", |value| !value)?;
     unary("bswap", i32::swap_bytes)?;
 
     let fold = |name, apply: fn(i32, i32) -> i32| {
         module.define(name, move |call| {
-            (2..=call.args.len()).try_fold(bits(call, 1)?, |result, number| {
-                Ok(apply(result, bits(call, number)?))
-            })
+            let result = (2..=call.count()).try_fold(bits(call, 1)?, |result, number| {
+                bits(call, number).map(|operand| apply(result, operand))
+            });
+            call.push_number(result?.into())
         })
     };
     fold("band", |a, b| a & b)?;
@@ -21,7 +24,7 @@ pub(super) fn install(module: &Module<'_>) -> mlua::Result<()> {
 
     let shift = |name, apply: fn(i32, u32) -> i32| {
         module.define(name, move |call| {
-            Ok(apply(bits(call, 1)?, bits(call, 2)? as u32 % 32))
+            call.push_number(apply(bits(call, 1)?, bits(call, 2)? as u32 % 32).into())
         })
     };
     shift("lshift", |value, count| value << count)?;
@@ -38,13 +41,14 @@ fn bits(call: &Call<'_>, number: usize) -> Fallible<i32> {
 }
 
 /// A negative width selects uppercase.
-fn tohex(call: &Call<'_>) -> Fallible<String> {
+fn tohex(call: &mut Call<'_>) -> Fallible<()> {
     let value = bits(call, 1)?;
-    let width = if call.args.len() < 2 { 8 } else { bits(call, 2)? };
-    let mut digits = if width < 0 {
-        format!("{value:08X}")
-    } else {
-        format!("{value:08x}")
-    };
-    Ok(digits.split_off(8 - width.unsigned_abs().min(8) as usize))
+    let width = if call.count() < 2 { 8 } else { bits(call, 2)? };
+    let mut digits = [0; 8];
+    // The lengths match, so this succeeds.
+    _ = hex::encode_to_slice(value.to_be_bytes(), &mut digits);
+    if width < 0 {
+        digits.make_ascii_uppercase();
+    }
+    call.push_bytes(digits.split_at(8 - width.unsigned_abs().min(8) as usize).1)
 }

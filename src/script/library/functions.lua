@@ -73,14 +73,12 @@ local function fresh_callback(chunk, position)
   return chosen
 end
 
--- Returns a function without parameters. It calls the callback at `position`, or only registers all if there is none.
-local function bind(chunk, position, keys, args)
-  return function()
-    if position == nil then return load(chunk) end
-    local chosen = fresh_callback(chunk, position)
-    is_loading, scope.__index = false, globals
-    return chosen(keys, args)
-  end
+-- Calls the callback at `position`, or only registers all if there is none.
+local function run(chunk, position, keys, args)
+  if position == nil then return load(chunk) end
+  local chosen = fresh_callback(chunk, position)
+  is_loading, scope.__index = false, globals
+  return chosen(keys, args)
 end
 
-return environment, bind
+return environment, run

@@ -27,32 +27,34 @@ impl Random {
     }
 }
 
-pub(super) fn install(module: &Module<'_>, generator: &Rc<Random>) -> mlua::Result<()> {
+pub(super) fn install(module: &Module<'_>, generator: &Rc<Random>) -> Fallible<()> {
     let (drawn, seeded) = (generator.clone(), generator.clone());
-    module.define("random", move |call| random(call, drawn.fraction()))?;
+    module.define("random", move |call| {
+        call.push_number(random(call, drawn.fraction())?)
+    })?;
     module.define("randomseed", move |call| {
         call.integer(1).map(|seed| seeded.seed(seed))
     })?;
-    module.define("min", |call| extreme(call, f64::lt))?;
-    module.define("max", |call| extreme(call, f64::gt))
+    module.define("min", |call| call.push_number(extreme(call, f64::lt)?))?;
+    module.define("max", |call| call.push_number(extreme(call, f64::gt)?))
 }
 
 fn random(call: &Call<'_>, fraction: f64) -> Fallible<f64> {
-    let (low, high) = match call.args.len() {
+    let (low, high) = match call.count() {
         0 => return Ok(fraction),
         1 => (1.0, call.integer(1)? as f64),
         2 => (call.integer(1)? as f64, call.integer(2)? as f64),
         _ => return Err(Fault::message("wrong number of arguments")),
     };
     if low > high {
-        return Err(Fault::argument(call.args.len(), "interval is empty"));
+        return Err(Fault::argument(call.count(), "interval is empty"));
     }
     Ok((fraction * (high - low + 1.0)).floor() + low)
 }
 
 /// Replaces Lua's version because each of thousands of arguments could be a long numeric string.
-fn extreme(call: &Call<'_>, beats: fn(&f64, &f64) -> bool) -> Fallible<f64> {
-    (2..=call.args.len()).try_fold(call.number(1)?, |best, argument| {
+fn extreme(call: &Call<'_>, beats: impl Fn(&f64, &f64) -> bool) -> Fallible<f64> {
+    (2..=call.count()).try_fold(call.number(1)?, |best, argument| {
         let number = call.number(argument)?;
         Ok(if beats(&number, &best) { number } else { best })
     })

@@ -12,7 +12,7 @@ mod msgpack;
 mod os;
 mod pattern;
 mod redis;
-mod stack;
+mod sort;
 mod string;
 mod structs;
 mod table;
@@ -20,11 +20,12 @@ mod table;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::Lua;
-
 pub(crate) use redis::REDIS_VERSION;
 
-use super::runtime::{Compiler, Context, Module, SANDBOX_NAME};
+use super::runtime::{Compiler, Fallible, Interpreter, Module, run_internal};
+
+/// Lua's limit on the stack of a C function, which holds its arguments and results.
+const RESULTS_MAX: usize = 8000;
 
 /// The library state that a script can change.
 pub(super) struct Libraries {
@@ -36,31 +37,30 @@ pub(super) struct Libraries {
 
 impl Libraries {
     /// Installs the libraries as globals, and makes the compiler's environment a read-only view of them.
-    pub(super) fn install(lua: &Lua, context: &Rc<Context>, compiler: &Compiler) -> mlua::Result<Libraries> {
-        let load = |source: &'static str| lua.load(source).set_name(format!("={SANDBOX_NAME}"));
+    pub(super) fn install(lua: &Interpreter, compiler: &Compiler) -> Fallible<Libraries> {
         let (redis, random, json) = (Rc::default(), Rc::default(), Rc::default());
-        let globals = Module::new(lua, context, lua.globals());
-        let strings = globals.child("string")?;
+        let globals = Module::globals(lua)?;
         let views = base::Views::new(lua)?;
         let helpers = globals.child("helpers")?;
         base::install(&globals, &helpers, compiler, &views)?;
-        globals.set("unpack", stack::unpack(lua)?)?;
         os::install(&globals.child("os")?)?;
-        json::install(&globals.child("cjson")?, &json, &strings.get("format")?)?;
-        string::install(
-            &strings,
-            &helpers,
-            load("return function(table, key) return table[key] end").call(())?,
-        )?;
+        json::install(&globals.child("cjson")?, &json)?;
+        string::install(&globals.child("string")?, &helpers)?;
+        sort::install(&helpers)?;
+        globals.define("unpack", table::unpack)?;
         table::install(&globals.child("table")?, &views)?;
         math::install(&globals.child("math")?, &random)?;
         bit::install(&globals.child("bit")?)?;
         msgpack::install(&globals.child("cmsgpack")?)?;
         structs::install(&globals.child("struct")?)?;
         redis::install(&globals.child("redis")?, &redis)?;
-        let sealing = load(include_str!("sandbox.lua")).call((compiler.environment(), views.targets()))?;
+        let sealing = run_internal(
+            lua,
+            include_str!("sandbox.lua"),
+            &[compiler.environment(), views.targets()],
+        )?;
         Ok(Libraries {
-            functions: functions::Functions::install(lua, context, sealing)?,
+            functions: functions::Functions::install(&globals, &sealing)?,
             redis,
             random,
             json,

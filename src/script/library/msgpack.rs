@@ -1,20 +1,18 @@
 //! The `cmsgpack` library. Like Redis's, it has no binary or extension types.
 
-use mlua::{MultiValue, Table, Value};
 use rmp::Marker;
 use rmp::encode::{self, ByteBuf};
 
-use super::stack::RESULTS_MAX;
 use super::table::Keys;
 use crate::base::limits::RECURSION_MAX;
-use crate::script::runtime::{Buffer, Call, Fallible, Fault, Limit, Module, VALUE_STEPS};
+use crate::script::runtime::{Buffer, Call, Fallible, Fault, Limit, Module, VALUE_STEPS, Value};
 
 /// Tables at this depth are packed as nil, which also ends cycles.
 const PACK_DEPTH_MAX: usize = 16;
 
-pub(super) fn install(module: &Module<'_>) -> mlua::Result<()> {
-    module.set("_NAME", "cmsgpack")?;
-    module.set("_VERSION", "lua-cmsgpack 0.4.0")?;
+pub(super) fn install(module: &Module<'_>) -> Fallible<()> {
+    module.set("_NAME", |call| call.push_bytes(b"cmsgpack"))?;
+    module.set("_VERSION", |call| call.push_bytes(b"lua-cmsgpack 0.4.0"))?;
     module.define("pack", pack)?;
     module.define("unpack", |call| unpack(call, 0, 0))?;
     module.define("unpack_one", |call| unpack(call, 1, call.integer_or(2, 0)?))?;
@@ -23,23 +21,19 @@ pub(super) fn install(module: &Module<'_>) -> mlua::Result<()> {
     })
 }
 
-fn pack(call: &Call<'_>) -> Fallible<Value> {
-    if call.args.is_empty() {
+fn pack(call: &mut Call<'_>) -> Fallible<()> {
+    if call.count() == 0 {
         return Err(Fault::argument(0, "MessagePack pack needs input."));
     }
     let mut packer = Packer {
-        call,
-        out: Buffer::new(call),
-        head: ByteBuf::new(),
+        out: Buffer::new(call.context),
+        head: ByteBuf::with_capacity(16),
     };
-    for value in &call.args {
-        packer.value(value, 0)?;
-    }
-    packer.out.finish()
+    (1..=call.count()).try_for_each(|slot| packer.value(call, slot, 0))?;
+    packer.out.finish(call)
 }
 
 struct Packer<'a> {
-    call: &'a Call<'a>,
     out: Buffer<'a>,
     head: ByteBuf,
 }
@@ -52,45 +46,48 @@ impl Packer<'_> {
         self.out.push(self.head.as_slice())
     }
 
-    fn value(&mut self, value: &Value, depth: usize) -> Fallible<()> {
-        self.call.context.charge(VALUE_STEPS)?;
-        match *value {
+    fn value(&mut self, call: &mut Call<'_>, slot: usize, depth: usize) -> Fallible<()> {
+        call.context.charge(VALUE_STEPS)?;
+        let value = call.value(slot);
+        if let Some(number) = value.integer() {
+            return self.put(|out| encode::write_sint(out, number));
+        }
+        match value {
             Value::Boolean(value) => self.put(|out| encode::write_bool(out, value)),
-            Value::Integer(number) => self.put(|out| encode::write_sint(out, number)),
             // Negative zero.
             Value::Number(0.0) => self.put(|out| encode::write_sint(out, 0)),
             Value::Number(number) if f64::from(number as f32) == number => {
                 self.put(|out| encode::write_f32(out, number as f32))
             }
             Value::Number(number) => self.put(|out| encode::write_f64(out, number)),
-            Value::String(ref text) => {
-                let bytes = text.as_bytes();
+            Value::String(bytes) => {
                 self.put(|out| encode::write_str_len(out, bytes.len() as u32))?;
-                self.out.push(&bytes)
+                self.out.push(bytes)
             }
-            Value::Table(ref table) if depth < PACK_DEPTH_MAX => self.table(table, depth + 1),
+            Value::Table if depth < PACK_DEPTH_MAX => self.table(call, slot, depth + 1),
             _ => self.put(encode::write_nil),
         }
     }
 
-    fn table(&mut self, table: &Table, depth: usize) -> Fallible<()> {
-        let keys = Keys::of(self.call, table)?;
+    fn table(&mut self, call: &mut Call<'_>, table: usize, depth: usize) -> Fallible<()> {
+        let (keys, free) = (Keys::of(call, table, true)?, call.top() + 1);
         if keys.highest_index == Some(keys.count) {
             self.put(|out| encode::write_array_len(out, keys.count as u32))?;
-            return (1..=keys.count).try_for_each(|index| self.value(&table.raw_get(index)?, depth));
+            return (1..=keys.count).try_for_each(|index| {
+                call.push_element(table, index)?;
+                self.value(call, free, depth).map(|()| call.pop())
+            });
         }
         self.put(|out| encode::write_map_len(out, keys.count as u32))?;
-        for entry in table.pairs() {
-            let (key, value) = entry?;
-            self.value(&key, depth)?;
-            self.value(&value, depth)?;
-        }
-        Ok(())
+        call.for_each(table, |call| {
+            self.value(call, free, depth)?;
+            self.value(call, free + 1, depth).map(|()| true)
+        })
     }
 }
 
 /// Returns the next offset (-1 at the end) and up to `limit` values. If both arguments are 0, returns all values.
-fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Fallible<MultiValue> {
+fn unpack(call: &mut Call<'_>, limit: i64, offset: i64) -> Fallible<()> {
     let input = call.bytes(1)?;
     let length = input.len();
     if limit < 0 || offset < 0 {
@@ -104,35 +101,29 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Fallible<MultiValue> {
         )));
     };
     let wants_all = limit == 0 && offset == 0;
-    let (mut unpacker, mut values) = (Unpacker { call, rest }, MultiValue::new());
-    while !unpacker.rest.is_empty() && (wants_all || values.len() < limit as usize) {
-        if values.len() == RESULTS_MAX {
-            return Err(Limit::Values.into());
-        }
-        values.push_back(
-            call.context
-                .building(call.lua, unpacker.rest.len(), || unpacker.value(0))?,
-        );
-    }
     if !wants_all {
-        let left = unpacker.rest.len();
-        values.push_front(Value::Integer(if left == 0 {
-            -1
-        } else {
-            (length - left) as i64
-        }));
+        call.push_number(-1.0)?;
     }
-    Ok(values)
+    let (mut unpacker, first) = (Unpacker { rest }, call.top());
+    while !unpacker.rest.is_empty() && (wants_all || call.top() - first < limit as usize) {
+        unpacker.value(call, 0)?;
+    }
+    if !wants_all && !unpacker.rest.is_empty() {
+        call.push_number((length - unpacker.rest.len()) as f64)?;
+        call.replace(first)?;
+    }
+    Ok(())
 }
 
 struct Unpacker<'a> {
-    call: &'a Call<'a>,
     rest: &'a [u8],
 }
 
 /// A scalar, or the length of what follows.
 enum Head {
-    Scalar(Value),
+    Nil,
+    Boolean(bool),
+    Number(f64),
     String(u64),
     Array(u64),
     Map(u64),
@@ -153,11 +144,11 @@ impl<'a> Unpacker<'a> {
     }
 
     fn head(&mut self) -> Fallible<Head> {
-        let number = |number: f64| Head::Scalar(Value::Number(number));
+        let number = Head::Number;
         Ok(match Marker::from_u8(self.unsigned(1)? as u8) {
-            Marker::Null => Head::Scalar(Value::Nil),
-            Marker::True => Head::Scalar(Value::Boolean(true)),
-            Marker::False => Head::Scalar(Value::Boolean(false)),
+            Marker::Null => Head::Nil,
+            Marker::True => Head::Boolean(true),
+            Marker::False => Head::Boolean(false),
             Marker::FixPos(value) => number(value.into()),
             Marker::FixNeg(value) => number(value.into()),
             Marker::U8 => number(self.unsigned(1)? as f64),
@@ -184,28 +175,28 @@ impl<'a> Unpacker<'a> {
         })
     }
 
-    fn value(&mut self, depth: usize) -> Fallible<Value> {
-        self.call.context.charge(2 * VALUE_STEPS)?;
+    /// Pushes the next value.
+    fn value(&mut self, call: &mut Call<'_>, depth: usize) -> Fallible<()> {
+        call.context.charge(2 * VALUE_STEPS)?;
         let (length, has_keys) = match self.head()? {
-            Head::Scalar(value) => return Ok(value),
-            Head::String(length) => return self.call.new_string(self.take(length)?),
+            Head::Nil => return call.push_nil(),
+            Head::Boolean(value) => return call.push_boolean(value),
+            Head::Number(number) => return call.push_number(number),
+            Head::String(length) => return call.push_string(self.take(length)?),
             _ if depth == RECURSION_MAX => return Err(Limit::Nesting.into()),
             Head::Array(length) => (length, false),
             Head::Map(length) => (length, true),
         };
-        let table = self.call.lua.create_table()?;
-        for index in 1..=length {
-            let key = if has_keys {
-                self.value(depth + 1)?
+        let table = call.push_table(0, 0)?;
+        for index in 1..=length as usize {
+            self.value(call, depth + 1)?;
+            if has_keys {
+                self.value(call, depth + 1)?;
+                call.set(table)?;
             } else {
-                Value::Number(index as f64)
-            };
-            match (key, self.value(depth + 1)?) {
-                (Value::Nil, _) => return Err(Fault::message("table index is nil")),
-                (Value::Number(key), _) if key.is_nan() => return Err(Fault::message("table index is NaN")),
-                (key, value) => table.raw_set(key, value)?,
+                call.set_element(table, index)?;
             }
         }
-        Ok(Value::Table(table))
+        Ok(())
     }
 }

@@ -4,10 +4,14 @@
 
 use std::ops::Range;
 
+use arrayvec::ArrayVec;
+
 use crate::base::limits::RECURSION_MAX;
 use crate::script::runtime::{Context, Fallible, Fault, Limit};
 
 const CAPTURES_MAX: usize = 32;
+/// A repetition is charged after this many bytes.
+const RUN_BYTES: usize = 32;
 
 #[derive(Clone, Copy)]
 pub(super) enum Capture<'a> {
@@ -21,15 +25,16 @@ pub(super) enum Capture<'a> {
 pub(super) struct Matcher<'a> {
     context: &'a Context,
     subject: &'a [u8],
-    captures: Vec<Capture<'a>>,
+    captures: ArrayVec<Capture<'a>, CAPTURES_MAX>,
 }
 
 impl<'a> Matcher<'a> {
+    #[inline]
     pub(super) fn new(context: &'a Context, subject: &'a [u8]) -> Matcher<'a> {
         Matcher {
             context,
             subject,
-            captures: Vec::new(),
+            captures: ArrayVec::new(),
         }
     }
 
@@ -104,6 +109,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Splits off the part of a pattern that matches one byte: `a`, `.`, `%a` or `[...]`.
+    #[inline]
     fn split_class<'p>(&self, pattern: &'p [u8]) -> Fallible<(&'p [u8], &'p [u8])> {
         let mut rest = match pattern {
             [b'%'] => return Err(Fault::message("malformed pattern (ends with '%')")),
@@ -112,17 +118,21 @@ impl<'a> Matcher<'a> {
             _ => return Ok(pattern.split_at(pattern.len().min(1))),
         };
         loop {
-            self.context.charge(1)?;
             rest = match rest {
-                [] => return Err(Fault::message("malformed pattern (missing ']')")),
+                [] => {
+                    self.context.charge(pattern.len())?;
+                    return Err(Fault::message("malformed pattern (missing ']')"));
+                }
                 [b'%', _, rest @ ..] | [_, rest @ ..] => rest,
             };
             if let [b']', rest @ ..] = rest {
+                self.context.charge(pattern.len() - rest.len())?;
                 return Ok(pattern.split_at(pattern.len() - rest.len()));
             }
         }
     }
 
+    #[inline]
     fn accepts(&self, class: &[u8], at: usize) -> Fallible<bool> {
         self.context.charge(class.len())?;
         Ok(self.subject.get(at).is_some_and(|&byte| in_class(class, byte)))
@@ -130,8 +140,13 @@ impl<'a> Matcher<'a> {
 
     fn longest(&mut self, class: &[u8], rest: &[u8], from: usize, depth: usize) -> Fallible<Option<usize>> {
         let mut last = from;
-        while self.accepts(class, last)? {
-            last += 1;
+        for run in self.text(from..self.subject.len()).chunks(RUN_BYTES) {
+            let accepted = run.iter().take_while(|&&byte| in_class(class, byte)).count();
+            self.context.charge((1 + accepted) * class.len())?;
+            last += accepted;
+            if accepted < run.len() {
+                break;
+            }
         }
         for at in (from..=last).rev() {
             if let Some(end) = self.advance(rest, at, depth + 1)? {
@@ -164,10 +179,9 @@ impl<'a> Matcher<'a> {
         at: usize,
         depth: usize,
     ) -> Fallible<Option<usize>> {
-        if self.captures.len() == CAPTURES_MAX {
+        if self.captures.try_push(capture).is_err() {
             return Err(Fault::message("too many captures"));
         }
-        self.captures.push(capture);
         let end = self.advance(rest, at, depth + 1)?;
         if end.is_none() {
             self.captures.pop();
@@ -230,6 +244,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
+#[inline]
 fn in_class(class: &[u8], byte: u8) -> bool {
     match class {
         [b'.'] => true,
@@ -255,6 +270,7 @@ fn in_set(mut members: &[u8], byte: u8) -> bool {
     }
 }
 
+#[inline]
 fn in_named_class(name: u8, byte: u8) -> bool {
     let is_member = match name.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -3,18 +3,17 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Table, Value};
-
-use super::stack::define_with_command;
 use crate::base::escape::excerpt;
-use crate::kv::{Argv, Error, Reply, Sha};
-use crate::script::runtime::{Call, Fallible, Fault, Module, c_text, from_reply, heap_bytes};
+use crate::kv::{Argv, Error, Reply, Sha, Span, format_double};
+use crate::script::runtime::{Call, Fallible, Fault, Module, Value, c_text, digits, push_reply};
 
 /// The version that scripts see.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// The cost of a typical command.
 const COMMAND_STEPS: usize = 128;
+/// Enough for most commands.
+const COMMAND_BYTES: usize = 128;
 const LOG_LINES_MAX: u32 = 100;
 const LOG_LINE_BYTES_MAX: usize = 1024;
 const BAD_ARGUMENTS: &str = "ERR wrong number or type of arguments";
@@ -50,16 +49,14 @@ impl Session {
     }
 }
 
-pub(super) fn install(module: &Module<'_>, session: &Rc<Session>) -> mlua::Result<()> {
+pub(super) fn install(module: &Module<'_>, session: &Rc<Session>) -> Fallible<()> {
     for (name, value) in CONSTANTS {
-        module.set(name, value)?;
+        module.set(name, |call| call.push_number(value.into()))?;
     }
-    module.set("REDIS_VERSION", REDIS_VERSION)?;
+    module.set("REDIS_VERSION", |call| call.push_bytes(REDIS_VERSION.as_bytes()))?;
     for (name, raises) in [("call", true), ("pcall", false)] {
         let session = session.clone();
-        define_with_command(module, name, move |call, command| {
-            execute(call, command, &session, raises)
-        })?;
+        module.define(name, move |call| execute(call, &session, raises))?;
     }
     let (protocol, logging) = (session.clone(), session.clone());
     module.define("setresp", move |call| setresp(call, &protocol))?;
@@ -67,76 +64,104 @@ pub(super) fn install(module: &Module<'_>, session: &Rc<Session>) -> mlua::Resul
     module.define("error_reply", error_reply)?;
     module.define("status_reply", status_reply)?;
     module.define("sha1hex", sha1hex)?;
-    define_with_command(module, "acl_check_cmd", acl_check_cmd)?;
+    module.define("acl_check_cmd", acl_check_cmd)?;
     module.define("set_repl", set_repl)?;
-    module.define("replicate_commands", |_| Ok(true))?;
+    module.define("replicate_commands", |call| call.push_boolean(true))?;
     // Redis behaves the same outside a debugging session.
-    module.define("breakpoint", |_| Ok(false))?;
+    module.define("breakpoint", |call| call.push_boolean(false))?;
     module.define("debug", |_| Ok(()))
 }
 
-fn execute(call: &Call<'_>, command: Fallible<Argv>, session: &Session, raises: bool) -> Fallible<Value> {
-    call.context.charge(COMMAND_STEPS)?;
-    let reply = match command {
-        Err(Fault::Reply(text)) => Reply::Error(Error::custom(text)),
-        args => call.context.bridge().call(args?)?,
-    };
-    let convert = || from_reply(call, &reply, session.is_resp3());
-    let value = match reply {
-        Reply::Integer(_) | Reply::Nil => convert()?,
-        _ => call
-            .context
-            .building_within(call.lua, heap_bytes(&reply, session.is_resp3()), convert)?,
-    };
-    match reply {
-        Reply::Error(_) if raises => Err(Fault::Value(value)),
-        _ => Ok(value),
+/// The command that the arguments make up.
+fn command(call: &Call<'_>) -> Fallible<Argv> {
+    if call.count() == 0 {
+        return Err(Fault::Reply(
+            "ERR Please specify at least one argument for this redis lib call",
+        ));
     }
-}
-
-fn acl_check_cmd(call: &Call<'_>, command: Fallible<Argv>) -> Fallible<bool> {
-    let verdict = call.context.bridge().is_permitted(command?)?;
-    verdict.ok_or(Fault::Reply(
-        "ERR Invalid command passed to redis.acl_check_cmd()",
-    ))
-}
-
-/// The first word is the error code, unless it is the only word.
-fn error_reply(call: &Call<'_>) -> Fallible<Table> {
-    let line = match call.args.as_slice() {
-        [Value::String(text)] => {
-            call.context.charge_bytes(text.as_bytes().len())?;
-            let text = c_text(text);
-            let text = text.strip_prefix('-').unwrap_or(&text);
-            let (code, message) = text.split_once(' ').unwrap_or(("ERR", text));
-            format!("{code} {}", message.trim_matches(['\r', '\n']))
+    let mut text = Vec::with_capacity(COMMAND_BYTES);
+    let mut ranges = Vec::with_capacity(call.count());
+    for argument in call.arguments() {
+        let start = text.len();
+        match argument {
+            Value::String(string) => text.extend_from_slice(string),
+            // Both write the digits of a short integer. Adding zero turns -0 into 0, as in Redis.
+            Value::Number(number) if number.abs() < 1e17 && argument.integer().is_some() => {
+                text.extend_from_slice(&digits(number, 17))
+            }
+            Value::Number(number) => text.extend_from_slice(format_double(number + 0.0).as_bytes()),
+            _ => {
+                return Err(Fault::Reply(
+                    "ERR Lua redis lib command arguments must be strings or integers",
+                ));
+            }
         }
-        _ => BAD_ARGUMENTS.into(),
-    };
-    Ok(call.lua.create_table_from([("err", line)])?)
-}
-
-fn status_reply(call: &Call<'_>) -> Fallible<Table> {
-    Ok(match call.args.as_slice() {
-        [Value::String(text)] => call.lua.create_table_from([("ok", text)])?,
-        _ => call.lua.create_table_from([("err", BAD_ARGUMENTS)])?,
+        call.context.ensure_fits(text.len())?;
+        ranges.push(Span::new(start..text.len()));
+    }
+    call.context.charge_bytes(text.len())?;
+    Ok(Argv {
+        text: text.into(),
+        ranges,
     })
 }
 
-fn sha1hex(call: &Call<'_>) -> Fallible<String> {
-    let [value] = call.args.as_slice() else {
-        return Err(Fault::Reply("ERR wrong number of arguments"));
+fn execute(call: &mut Call<'_>, session: &Session, raises: bool) -> Fallible<()> {
+    call.context.charge(COMMAND_STEPS)?;
+    let reply = match command(call) {
+        Err(Fault::Reply(text)) => Reply::Error(Error::custom(text)),
+        args => call.context.bridge().call(args?)?,
     };
-    let text = call.coerce_bytes(value)?;
+    push_reply(call, &reply, session.is_resp3())?;
+    match reply {
+        Reply::Error(_) if raises => Err(Fault::Raised),
+        _ => Ok(()),
+    }
+}
+
+fn acl_check_cmd(call: &mut Call<'_>) -> Fallible<()> {
+    let verdict = call.context.bridge().is_permitted(command(call)?)?;
+    call.push_boolean(verdict.ok_or(Fault::Reply(
+        "ERR Invalid command passed to redis.acl_check_cmd()",
+    ))?)
+}
+
+/// The first word is the error code, unless it is the only word.
+fn error_reply(call: &mut Call<'_>) -> Fallible<()> {
+    let line = match (call.count(), call.argument(1)) {
+        (1, Value::String(text)) => {
+            call.context.charge_bytes(text.len())?;
+            let text = c_text(text);
+            let text = text.strip_prefix('-').unwrap_or(&text);
+            let (code, message) = text.split_once(' ').unwrap_or(("ERR", text));
+            [code, " ", message.trim_matches(['\r', '\n'])].concat()
+        }
+        _ => BAD_ARGUMENTS.into(),
+    };
+    call.push_tagged("err", |call| call.push_bytes(line.as_bytes()))
+}
+
+fn status_reply(call: &mut Call<'_>) -> Fallible<()> {
+    match (call.count(), call.argument(1)) {
+        (1, Value::String(_)) => call.push_tagged("ok", |call| call.push_copy(1)),
+        _ => call.push_tagged("err", |call| call.push_bytes(BAD_ARGUMENTS.as_bytes())),
+    }
+}
+
+fn sha1hex(call: &mut Call<'_>) -> Fallible<()> {
+    if call.count() != 1 {
+        return Err(Fault::Reply("ERR wrong number of arguments"));
+    }
+    let text = call.argument(1).text();
     let text = text.as_deref().unwrap_or_default();
     call.context.charge(text.len())?;
-    Ok(Sha::of(text).to_string())
+    call.push_bytes(Sha::of(text).to_string().as_bytes())
 }
 
 /// The only argument, or 0 if it is not a number.
 fn sole_integer(call: &Call<'_>, usage: &'static str) -> Fallible<i64> {
-    match call.args.as_slice() {
-        [value] => Ok(call.coerce_number(value)?.unwrap_or(0.0) as i64),
+    match call.count() {
+        1 => Ok(call.coerce_number(1)?.unwrap_or(0.0) as i64),
         _ => Err(Fault::Reply(usage)),
     }
 }
@@ -150,7 +175,7 @@ fn setresp(call: &Call<'_>, session: &Session) -> Fallible<()> {
 }
 
 /// Only checks its argument: replicas must not diverge, so every write is replicated.
-fn set_repl(call: &Call<'_>) -> Fallible<()> {
+fn set_repl(call: &mut Call<'_>) -> Fallible<()> {
     match sole_integer(call, "ERR redis.set_repl() requires one argument.")? {
         0..=3 => Ok(()),
         _ => Err(Fault::Reply(
@@ -160,10 +185,10 @@ fn set_repl(call: &Call<'_>) -> Fallible<()> {
 }
 
 fn log(call: &Call<'_>, session: &Session) -> Fallible<()> {
-    if call.args.len() < 2 {
+    if call.count() < 2 {
         return Err(Fault::Reply("ERR redis.log() requires two arguments or more."));
     }
-    let level = match call.coerce_number(call.value(1))?.map(|level| level as i64) {
+    let level = match call.coerce_number(1)?.map(|level| level as i64) {
         Some(level @ 0..=3) => level,
         Some(_) => return Err(Fault::Reply("ERR Invalid log level.")),
         None => return Err(Fault::Reply("ERR First argument must be a number (log level).")),
@@ -173,9 +198,9 @@ fn log(call: &Call<'_>, session: &Session) -> Fallible<()> {
     }
     session.logged_lines.update(|lines| lines + 1);
     let mut line = Vec::new();
-    for value in call.args.iter().skip(1) {
+    for value in call.arguments().skip(1) {
         if line.len() <= LOG_LINE_BYTES_MAX
-            && let Some(text) = call.coerce_bytes(value)?
+            && let Some(text) = value.text()
         {
             line.extend(text.iter().take(LOG_LINE_BYTES_MAX + 1).chain(b" "));
         }

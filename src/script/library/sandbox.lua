@@ -6,8 +6,9 @@
 local environment, targets = ...
 local globals = _G
 
-local caught, find_next, setmetatable = helpers.caught, helpers.find_next, helpers.setmetatable
-local error, next, pcall, rawget, type, xpcall = error, next, pcall, rawget, type, xpcall
+local caught, is_native, sort_plain = helpers.caught, helpers.is_native, helpers.sort_plain
+local next, rawget, setmetatable = helpers.next, helpers.rawget, helpers.setmetatable
+local error, pcall, type, xpcall = error, pcall, type, xpcall
 local create, resume, sort = coroutine.create, coroutine.resume, table.sort
 
 local function expect(kind, value, number, name)
@@ -67,14 +68,17 @@ end
 
 function table.sort(list, before)
   expect("table", list, 1, "sort")
-  if before == nil then return sort(list, ascending) end
+  if before == nil then
+    if not sort_plain(list) then sort(list, ascending) end
+    return
+  end
   expect("function", before, 2, "sort")
-  sort(list, function(a, b) return (before(a, b)) end)
+  sort(list, is_native(before) and function(a, b) return (before(a, b)) end or before)
 end
 
 function table.foreach(subject, visit)
-  expect("table", subject, 1, "foreach")
-  expect("function", visit, 2, "foreach")
+  if type(subject) ~= "table" then expect("table", subject, 1, "foreach") end
+  if type(visit) ~= "function" then expect("function", visit, 2, "foreach") end
   for key, value in next, targets[subject] or subject do
     local result = visit(key, value)
     if result ~= nil then return result end
@@ -82,8 +86,8 @@ function table.foreach(subject, visit)
 end
 
 function table.foreachi(list, visit)
-  expect("table", list, 1, "foreachi")
-  expect("function", visit, 2, "foreachi")
+  if type(list) ~= "table" then expect("table", list, 1, "foreachi") end
+  if type(visit) ~= "function" then expect("function", visit, 2, "foreachi") end
   for index = 1, #list do
     local result = visit(index, rawget(list, index))
     if result ~= nil then return result end
@@ -106,36 +110,8 @@ function globals.load(reader, name)
   return loadstring(source, name or "=(load)")
 end
 
-function string.gmatch(subject, pattern)
-  if type(subject) ~= "number" then expect("string", subject, 1, "gmatch") end
-  if type(pattern) ~= "number" then expect("string", pattern, 2, "gmatch") end
-  local offset = 0
-  local function advance(next_offset, ...)
-    offset = next_offset or offset
-    return ...
-  end
-  return function() return advance(find_next(subject, pattern, offset)) end
-end
-
 string.gfind = string.gmatch
 string.dump = nil
-
--- Raw reads see through views.
-
-function globals.rawget(subject, ...)
-  expect("table", subject, 1, "rawget")
-  return rawget(targets[subject] or subject, ...)
-end
-
-function globals.next(subject, key)
-  if type(subject) ~= "table" then expect("table", subject, 1, "next") end
-  return next(targets[subject] or subject, key)
-end
-
-function globals.pairs(subject)
-  if type(subject) ~= "table" then expect("table", subject, 1, "pairs") end
-  return targets[subject] and globals.next or next, subject, nil
-end
 
 -- Sealing.
 

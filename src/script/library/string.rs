@@ -3,48 +3,62 @@
 use std::ops::Range;
 
 use memchr::memmem;
-use mlua::{Function, MultiValue, Value};
 
 use super::pattern::{Capture, Matcher};
-use crate::script::runtime::{Buffer, Call, Fallible, Fault, Module, VALUE_STEPS, c_string, type_name};
+use crate::script::runtime::{
+    Buffer, Call, Fallible, Fault, Module, Stored, VALUE_STEPS, Value, c_string, run_internal,
+};
 
-/// `index` evaluates `table[key]` in Lua, so that an error in a metamethod keeps its value.
-pub(super) fn install(module: &Module<'_>, helpers: &Module<'_>, index: Function) -> mlua::Result<()> {
+/// The upvalues of an iterator from `gmatch`.
+const SUBJECT: u8 = 1;
+const PATTERN: u8 = 2;
+const OFFSET: u8 = 3;
+
+pub(super) fn install(module: &Module<'_>, helpers: &Module<'_>) -> Fallible<()> {
     module.guard("format", charge_strings)?;
     module.guard("char", charge_strings)?;
     module.define("lower", |call| {
-        call.new_string(&call.bytes(1)?.to_ascii_lowercase())
+        call.push_string(&call.bytes(1)?.to_ascii_lowercase())
     })?;
     module.define("upper", |call| {
-        call.new_string(&call.bytes(1)?.to_ascii_uppercase())
+        call.push_string(&call.bytes(1)?.to_ascii_uppercase())
     })?;
     module.define("reverse", |call| {
-        call.new_string(&Vec::from_iter(call.bytes(1)?.iter().rev().copied()))
+        call.push_string(&Vec::from_iter(call.bytes(1)?.iter().rev().copied()))
     })?;
     module.define("rep", rep)?;
     module.define("find", find)?;
     module.define("match", first_match)?;
+    let [index] = run_internal(
+        module.lua,
+        "return function(table, key) return table[key] end",
+        &[],
+    )?;
     module.define("gsub", move |call| gsub(call, &index))?;
-    helpers.define("find_next", find_next)
+    helpers.define("next_match", next_match)?;
+    let iterator = helpers.get("next_match")?;
+    module.define("gmatch", move |call| gmatch(call, &iterator))
 }
 
 /// The same long string could be passed thousands of times.
-fn charge_strings(call: &Call<'_>) -> Fallible<()> {
-    let bytes = call
-        .args
-        .iter()
-        .filter_map(Value::as_string)
-        .map(|text| text.as_bytes().len())
-        .sum();
+fn charge_strings(call: &mut Call<'_>) -> Fallible<()> {
+    let length = |value| {
+        if let Value::String(text) = value {
+            text.len()
+        } else {
+            0
+        }
+    };
+    let bytes = call.arguments().map(length).sum();
     call.context.ensure_fits(bytes)?;
-    call.context.charge(bytes)
+    call.context.charge(bytes + call.count() * 4 * VALUE_STEPS)
 }
 
-fn rep(call: &Call<'_>) -> Fallible<Value> {
+fn rep(call: &mut Call<'_>) -> Fallible<()> {
     let text = call.bytes(1)?;
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     call.context.ensure_fits(text.len().saturating_mul(count))?;
-    call.new_string(&text.repeat(count))
+    call.push_string(&text.repeat(count))
 }
 
 /// The offset for the optional third argument, which counts from the end if it is negative.
@@ -66,14 +80,32 @@ fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
     }
 }
 
-fn find(call: &Call<'_>) -> Fallible<MultiValue> {
+fn is_special(byte: &u8) -> bool {
+    matches!(
+        byte,
+        b'^' | b'$' | b'*' | b'+' | b'?' | b'.' | b'(' | b'[' | b'%' | b'-'
+    )
+}
+
+/// Preparing a search in linear time takes longer than trying each offset of a short text.
+fn find_plain(text: &[u8], needle: &[u8]) -> Option<usize> {
+    match needle.first() {
+        Some(&first) if text.len() <= 64 || needle.len() == 1 => memchr::memchr_iter(first, text)
+            .find(|&at| text.get(at..).is_some_and(|rest| rest.starts_with(needle))),
+        _ => memmem::find(text, needle),
+    }
+}
+
+fn find(call: &mut Call<'_>) -> Fallible<()> {
     let (subject, pattern) = (call.bytes(1)?, call.bytes(2)?);
     let from = start_offset(call, subject.len())?;
     let mut matcher = Matcher::new(call.context, &subject);
     call.context.charge(pattern.len())?;
-    let found = if call.is_true(4) || !c_string(&pattern).iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
+    let is_plain =
+        call.argument(4).is_true() || !pattern.iter().take_while(|&&byte| byte != 0).any(is_special);
+    let found = if is_plain {
         let rest = matcher.text(from..subject.len());
-        let offset = memmem::find(rest, &pattern);
+        let offset = find_plain(rest, &pattern);
         call.context.charge_bytes(offset.unwrap_or(rest.len()))?;
         offset.map(|offset| from + offset..from + offset + pattern.len())
     } else {
@@ -81,66 +113,95 @@ fn find(call: &Call<'_>) -> Fallible<MultiValue> {
         matcher.find(pattern, from, is_anchored)?
     };
     let Some(found) = found else {
-        return Ok(MultiValue::from_iter([Value::Nil]));
+        return call.push_nil();
     };
-    let bounds = [found.start + 1, found.end].map(|position| Ok(Value::Integer(position as i64)));
-    bounds
-        .into_iter()
-        .chain(matcher.captures().iter().map(|&capture| value(call, capture)))
-        .collect()
+    call.push_number((found.start + 1) as f64)?;
+    call.push_number(found.end as f64)?;
+    matcher
+        .captures()
+        .iter()
+        .try_for_each(|&capture| push_capture(call, capture))
 }
 
-fn first_match(call: &Call<'_>) -> Fallible<MultiValue> {
+fn first_match(call: &mut Call<'_>) -> Fallible<()> {
     let (subject, pattern) = (call.bytes(1)?, call.bytes(2)?);
     let (pattern, is_anchored) = split_anchor(&pattern);
     let mut matcher = Matcher::new(call.context, &subject);
     match matcher.find(pattern, start_offset(call, subject.len())?, is_anchored)? {
-        Some(found) => values(call, &matcher, &found),
-        None => Ok(MultiValue::from_iter([Value::Nil])),
+        Some(found) => push_captures(call, &matcher, &found),
+        None => call.push_nil(),
     }
 }
 
-/// One iteration of `gmatch`: returns the offset of the next search, then the captures.
-fn find_next(call: &Call<'_>) -> Fallible<MultiValue> {
-    let (subject, pattern) = (call.bytes(1)?, call.bytes(2)?);
-    let mut matcher = Matcher::new(call.context, &subject);
-    let Some(found) = matcher.find(c_string(&pattern), call.integer(3)? as usize, false)? else {
-        return Ok(MultiValue::new());
+fn gmatch(call: &mut Call<'_>, iterator: &Stored) -> Fallible<()> {
+    call.push_stored(iterator)?;
+    for number in [1, 2] {
+        if !matches!(call.argument(number), Value::String(_) | Value::Number(_)) {
+            return Err(call.expected_by("gmatch", number, "string"));
+        }
+        call.push_copy(number)?;
+    }
+    call.push_number(0.0)?;
+    call.bind(OFFSET)
+}
+
+/// One iteration of `gmatch`. Its errors have no position.
+fn next_match(call: &mut Call<'_>) -> Fallible<()> {
+    let (Some(subject), Some(pattern), Value::Number(offset)) = (
+        call.bound(SUBJECT)?.text(),
+        call.bound(PATTERN)?.text(),
+        call.bound(OFFSET)?,
+    ) else {
+        return Ok(());
     };
-    let mut results = values(call, &matcher, &found)?;
-    results.push_front(Value::Integer(next_offset(&found) as i64));
-    Ok(results)
+    let mut matcher = Matcher::new(call.context, &subject);
+    let result = matcher
+        .find(c_string(&pattern), offset as usize, false)
+        .and_then(|found| {
+            let Some(found) = found else { return Ok(()) };
+            push_captures(call, &matcher, &found)?;
+            call.set_bound(OFFSET, next_offset(&found) as f64)
+        });
+    result.map_err(|fault| match fault {
+        Fault::Message(text) => Fault::Text(text),
+        other => other,
+    })
 }
 
 fn next_offset(found: &Range<usize>) -> usize {
     found.end + usize::from(found.is_empty())
 }
 
-fn gsub(call: &Call<'_>, index: &Function) -> Fallible<(Value, i64)> {
+/// `index` evaluates `table[key]` in Lua, so that metamethods run.
+fn gsub(call: &mut Call<'_>, index: &Stored) -> Fallible<()> {
     let (subject, pattern) = (call.bytes(1)?, call.bytes(2)?);
     let (pattern, is_anchored) = split_anchor(&pattern);
     let limit = call
         .integer_or(4, i64::MAX)?
         .min(if is_anchored { 1 } else { i64::MAX });
-    let template = call.coerce_bytes(call.value(3))?;
-    if template.is_none() && !matches!(call.value(3), Value::Function(_) | Value::Table(_)) {
+    let template = call.argument(3).text();
+    if template.is_none() && !matches!(call.argument(3), Value::Function | Value::Table) {
         return Err(Fault::argument(3, "string/function/table expected"));
     }
     let mut matcher = Matcher::new(call.context, &subject);
-    let mut out = Buffer::new(call);
+    let mut out = Buffer::new(call.context);
     let (mut count, mut copied, mut from) = (0, 0, 0);
     while count < limit
         && let Some(found) = matcher.find(pattern, from, is_anchored)?
     {
         out.push(matcher.text(copied..found.start))?;
         match &template {
-            Some(template) => expand(template, &matcher, &found, &mut out)?,
+            Some(template) => {
+                call.context.charge(template.len())?;
+                expand(template, &matcher, &found, &mut out)?
+            }
             None => substitute(call, index, &matcher, &found, &mut out)?,
         }
         (count, copied, from) = (count + 1, found.end, next_offset(&found));
     }
     out.push(matcher.text(copied..subject.len()))?;
-    Ok((out.finish()?, count))
+    out.finish(call)?;
+    call.push_number(count as f64)
 }
 
 /// Appends a replacement string, in which `%0` to `%9` stand for the match and its captures.
@@ -171,33 +232,39 @@ fn expand(
 
 /// Appends the replacement that a function or table gives.
 fn substitute(
-    call: &Call<'_>,
-    index: &Function,
+    call: &mut Call<'_>,
+    index: &Stored,
     matcher: &Matcher<'_>,
     found: &Range<usize>,
     out: &mut Buffer<'_>,
 ) -> Fallible<()> {
-    call.context.tick(call.lua)?;
-    let results = match call.value(3) {
-        Value::Function(function) => call
-            .context
-            .call(call.lua, function, values(call, matcher, found)?)?,
-        table => call.context.call(
-            call.lua,
-            index,
-            (table, value(call, capture(matcher, found, 0)?)?),
-        )?,
-    };
-    match results.front() {
-        None | Some(Value::Nil | Value::Boolean(false)) => out.push(matcher.text(found.clone())),
-        Some(result) => match call.coerce_bytes(result)? {
-            Some(text) => out.push(&text),
-            None => Err(Fault::Message(format!(
-                "invalid replacement value (a {})",
-                type_name(result)
-            ))),
-        },
+    call.tick()?;
+    if call.argument(3) == Value::Function {
+        call.push_copy(3)?;
+        push_captures(call, matcher, found)?;
+        call.call_back(matcher.captures().len().max(1))?;
+    } else if call.has_metatable(3)? {
+        call.push_stored(index)?;
+        call.push_copy(3)?;
+        push_capture(call, capture(matcher, found, 0)?)?;
+        call.call_back(2)?;
+    } else {
+        push_capture(call, capture(matcher, found, 0)?)?;
+        call.get(3)?;
     }
+    let result = call.last();
+    match result.text() {
+        Some(text) => out.push(&text)?,
+        None if !result.is_true() => out.push(matcher.text(found.clone()))?,
+        None => {
+            return Err(Fault::Message(format!(
+                "invalid replacement value (a {})",
+                result.type_name()
+            )));
+        }
+    }
+    call.pop();
+    Ok(())
 }
 
 /// A pattern without captures captures the whole match.
@@ -209,17 +276,17 @@ fn capture<'a>(matcher: &Matcher<'a>, found: &Range<usize>, index: usize) -> Fal
     }
 }
 
-fn values(call: &Call<'_>, matcher: &Matcher<'_>, found: &Range<usize>) -> Fallible<MultiValue> {
+fn push_captures(call: &mut Call<'_>, matcher: &Matcher<'_>, found: &Range<usize>) -> Fallible<()> {
     (0..matcher.captures().len().max(1))
-        .map(|index| value(call, capture(matcher, found, index)?))
-        .collect()
+        .try_for_each(|index| push_capture(call, capture(matcher, found, index)?))
 }
 
-fn value(call: &Call<'_>, capture: Capture<'_>) -> Fallible<Value> {
+#[inline]
+fn push_capture(call: &mut Call<'_>, capture: Capture<'_>) -> Fallible<()> {
     call.context.charge(VALUE_STEPS)?;
     match capture {
-        Capture::Text(text) => call.new_string(text),
-        Capture::Position(offset) => Ok(Value::Integer(offset as i64 + 1)),
+        Capture::Text(text) => call.push_string(text),
+        Capture::Position(offset) => call.push_number((offset + 1) as f64),
         Capture::Open(_) => Err(Fault::message("unfinished capture")),
     }
 }

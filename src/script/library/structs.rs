@@ -1,13 +1,10 @@
 //! The `struct` library, with the native sizes and byte order of x86-64 on every platform.
 
-use mlua::{MultiValue, Value};
-
-use super::stack::RESULTS_MAX;
-use crate::script::runtime::{Buffer, Call, Fallible, Fault, Limit, Module, c_string};
+use crate::script::runtime::{Buffer, Call, Context, Fallible, Fault, Module, c_string};
 
 const INTEGER_BYTES_MAX: usize = 32;
 
-pub(super) fn install(module: &Module<'_>) -> mlua::Result<()> {
+pub(super) fn install(module: &Module<'_>) -> Fallible<()> {
     module.define("pack", pack)?;
     module.define("unpack", unpack)?;
     module.define("size", size)
@@ -35,16 +32,16 @@ struct Field {
 
 /// Reads the fields of a format string.
 struct Format<'a> {
-    call: &'a Call<'a>,
+    context: &'a Context,
     rest: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
 }
 
 impl<'a> Format<'a> {
-    fn new(call: &'a Call<'a>, text: &'a [u8]) -> Format<'a> {
+    fn new(context: &'a Context, text: &'a [u8]) -> Format<'a> {
         Format {
-            call,
+            context,
             rest: c_string(text),
             is_big_endian: false,
             alignment: 1,
@@ -54,7 +51,7 @@ impl<'a> Format<'a> {
     /// The next field, given that the previous one ended at `offset`.
     fn field(&mut self, offset: usize) -> Fallible<Option<Field>> {
         while let Some(&option) = self.rest.split_off_first() {
-            self.call.context.charge(1)?;
+            self.context.charge(1)?;
             let integer = if option.is_ascii_lowercase() {
                 Kind::Signed
             } else {
@@ -112,7 +109,7 @@ impl<'a> Format<'a> {
     fn number_or(&mut self, default: usize) -> Fallible<usize> {
         let mut number = None;
         while let [digit @ b'0'..=b'9', rest @ ..] = self.rest {
-            self.call.context.charge(1)?;
+            self.context.charge(1)?;
             number = Some(number.unwrap_or(0) * 10 + usize::from(digit - b'0'));
             if number > Some(i32::MAX as usize) {
                 return Err(Fault::message("integral size overflow"));
@@ -122,19 +119,20 @@ impl<'a> Format<'a> {
         Ok(number.unwrap_or(default))
     }
 
-    fn encode(&self, field: &Field, number: f64) -> Vec<u8> {
+    fn encode(&self, field: &Field, number: f64, out: &mut Buffer<'_>) -> Fallible<()> {
         let bits = match field.kind {
             Kind::Float => (number as f32).to_bits().into(),
             Kind::Double => number.to_bits(),
             _ if number < 0.0 => number as i64 as u64,
             _ => number as u64,
         };
-        let mut bytes = bits.to_le_bytes().to_vec();
-        bytes.resize(field.size, 0);
+        let mut widest = [0; INTEGER_BYTES_MAX];
+        widest.split_at_mut(8).0.copy_from_slice(&bits.to_le_bytes());
+        let bytes = widest.get_mut(..field.size).unwrap_or_default();
         if self.is_big_endian {
             bytes.reverse();
         }
-        bytes
+        out.push(bytes)
     }
 
     fn decode(&self, kind: Kind, bytes: &[u8]) -> f64 {
@@ -154,11 +152,12 @@ impl<'a> Format<'a> {
     }
 }
 
-fn pack(call: &Call<'_>) -> Fallible<Value> {
+fn pack(call: &mut Call<'_>) -> Fallible<()> {
     let text = call.bytes(1)?;
-    let (mut format, mut out, mut argument) = (Format::new(call, &text), Buffer::new(call), 1);
+    let (mut format, mut out, mut argument) =
+        (Format::new(call.context, &text), Buffer::new(call.context), 1);
     while let Some(field) = format.field(out.len())? {
-        out.push(&vec![0; field.gap])?;
+        (0..field.gap).try_for_each(|_| out.push(&[0]))?;
         argument += usize::from(field.kind != Kind::Padding);
         match field.kind {
             Kind::Padding => out.push(&[0])?,
@@ -172,34 +171,30 @@ fn pack(call: &Call<'_>) -> Fallible<Value> {
                 // Redis names the following argument.
                 None => return Err(Fault::argument(argument + 1, "string too short")),
             },
-            _ => out.push(&format.encode(&field, call.number(argument)?))?,
+            _ => format.encode(&field, call.number(argument)?, &mut out)?,
         }
     }
-    out.finish()
+    out.finish(call)
 }
 
 /// Returns the values, then the position after them.
-fn unpack(call: &Call<'_>) -> Fallible<MultiValue> {
+fn unpack(call: &mut Call<'_>) -> Fallible<()> {
     let (text, data) = (call.bytes(1)?, call.bytes(2)?);
     let position @ 1.. = call.integer_or(3, 1)? else {
         return Err(Fault::argument(3, "offset must be 1 or greater"));
     };
     let too_short = || Fault::argument(2, "data string too short");
-    let (mut format, mut values, mut offset) =
-        (Format::new(call, &text), MultiValue::new(), position as usize - 1);
+    let (mut format, mut offset) = (Format::new(call.context, &text), position as usize - 1);
     if offset > data.len() && !format.rest.is_empty() {
         return Err(too_short());
     }
     while let Some(Field { kind, size, gap }) = format.field(offset)? {
-        if values.len() == RESULTS_MAX {
-            return Err(Limit::Values.into());
-        }
         let rest = data.get(offset + gap..).ok_or_else(too_short)?;
         let size = match kind {
             Kind::Terminated => {
                 1 + memchr::memchr(0, rest).ok_or_else(|| Fault::message("unfinished string in data"))?
             }
-            Kind::Chars if size == 0 => match call.coerce_number(&values.pop_back().unwrap_or(Value::Nil))? {
+            Kind::Chars if size == 0 => match pop_number(call)? {
                 Some(size @ 0.0..) => size as usize,
                 Some(_) => return Err(too_short()),
                 None => return Err(Fault::message("format 'c0' needs a previous size")),
@@ -209,19 +204,26 @@ fn unpack(call: &Call<'_>) -> Fallible<MultiValue> {
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         match kind {
             Kind::Padding => {}
-            Kind::Chars => values.push_back(call.new_string(bytes)?),
-            Kind::Terminated => values.push_back(call.new_string(c_string(bytes))?),
-            _ => values.push_back(Value::Number(format.decode(kind, bytes))),
+            Kind::Chars => call.push_string(bytes)?,
+            Kind::Terminated => call.push_string(c_string(bytes))?,
+            _ => call.push_number(format.decode(kind, bytes))?,
         }
         offset += gap + size;
     }
-    values.push_back(Value::Integer(offset as i64 + 1));
-    Ok(values)
+    call.push_number((offset + 1) as f64)
 }
 
-fn size(call: &Call<'_>) -> Fallible<usize> {
+/// Removes the last result, if there is one.
+fn pop_number(call: &mut Call<'_>) -> Fallible<Option<f64>> {
+    if call.top() == call.count() {
+        return Ok(None);
+    }
+    call.coerce_number(call.top()).inspect(|_| call.pop())
+}
+
+fn size(call: &mut Call<'_>) -> Fallible<()> {
     let text = call.bytes(1)?;
-    let (mut format, mut total) = (Format::new(call, &text), 0);
+    let (mut format, mut total) = (Format::new(call.context, &text), 0);
     while let Some(field) = format.field(total)? {
         match (field.kind, field.size) {
             (Kind::Terminated, _) => return Err(Fault::argument(1, "option 's' has no fixed size")),
@@ -229,5 +231,5 @@ fn size(call: &Call<'_>) -> Fallible<usize> {
             (_, size) => total += field.gap + size,
         }
     }
-    Ok(total)
+    call.push_number(total as f64)
 }

@@ -1,7 +1,7 @@
 //! Lets long-lived library functions reach a host that is borrowed for one invocation.
 //!
-//! mlua's safe way, a scoped function for each invocation, takes a third of the time of a short script. The bridge
-//! keeps the reference itself, and hides its lifetime.
+//! Creating those functions for each invocation would take longer than a short script. The bridge keeps the reference
+//! instead, and hides its lifetime.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -30,7 +30,7 @@ impl Bridge {
     /// Connects `host` while `work` runs.
     pub(crate) fn lend<'a, T>(&self, host: &mut (dyn Host + 'a), work: impl FnOnce() -> T) -> T {
         // SAFETY: only the lifetime changes, and the loan removes the pointer before the borrow ends. No Lua error
-        // jumps over this frame, because mlua returns them to its callers.
+        // jumps over this frame, because Lua code runs only in protected calls.
         let host = unsafe { std::mem::transmute::<NonNull<dyn Host + 'a>, NonNull<dyn Host>>(host.into()) };
         let _loan = Loan(self);
         self.host.set(Some(host));

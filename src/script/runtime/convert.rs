@@ -1,207 +1,202 @@
 //! Redis's conversions between replies and Lua values.
 
 use bytes::Bytes;
-use mlua::{IntoLua, LuaString, Table, Value};
 
-use super::call::{Call, c_text, number_of};
-use super::context::{Context, VALUE_STEPS};
+use super::call::c_text;
+use super::context::VALUE_STEPS;
 use super::fault::{Fallible, Limit};
+use super::stack::{Call, Value};
 use crate::kv::{Error, REPLY_DEPTH_MAX, Reply, Shape};
 
 /// What each element adds to the size of a reply: about its memory.
 const ELEMENT_BYTES: usize = 32;
 
-/// About the most of Lua's heap that [`from_reply`] takes.
-pub(crate) fn heap_bytes(reply: &Reply, resp3: bool) -> usize {
-    /// A table with one field.
-    const TABLE_BYTES: usize = 128;
-    /// A string's header, and its share of the table of all strings.
-    const STRING_BYTES: usize = 48;
-    const SLOT_BYTES: usize = 16;
-    match reply {
-        Reply::Value(value) => STRING_BYTES + value.len(),
-        Reply::List(all) => {
-            // In RESP3, the elements may be in a hash table or in pairs.
-            let slot_bytes = if resp3 { TABLE_BYTES } else { SLOT_BYTES };
-            let elements = all.iter().map(|element| slot_bytes + heap_bytes(element, resp3));
-            TABLE_BYTES + elements.sum::<usize>()
-        }
-        scalar => TABLE_BYTES + STRING_BYTES + scalar.text_bytes(),
-    }
-}
-
 /// Converts a command's reply. `resp3` is the script's choice with `redis.setresp`.
-pub(crate) fn from_reply(call: &Call<'_>, reply: &Reply, resp3: bool) -> Fallible<Value> {
+pub(crate) fn push_reply(call: &mut Call<'_>, reply: &Reply, resp3: bool) -> Fallible<()> {
     call.context.charge(VALUE_STEPS)?;
-    let convert = |reply| from_reply(call, reply, resp3);
     match reply.shape() {
-        Shape::Integer(number) => Ok(Value::Number(number as f64)),
-        Shape::Bulk(bytes) => call.new_string(bytes),
+        Shape::Integer(number) => call.push_number(number as f64),
+        Shape::Bulk(bytes) => call.push_string(bytes),
         Shape::Status(text) => tagged(call, "ok", text),
-        Shape::Error(error) => tagged(call, "err", error.to_string()),
+        Shape::Error(error) => tagged(call, "err", &error.to_string()),
 
-        Shape::Null | Shape::NullArray if resp3 => Ok(Value::Nil),
-        Shape::Boolean(value) if resp3 => Ok(Value::Boolean(value)),
-        Shape::Double(digits) if resp3 => tagged(call, "double", digits.parse().unwrap_or(f64::NAN)),
+        Shape::Null | Shape::NullArray if resp3 => call.push_nil(),
+        Shape::Boolean(value) if resp3 => call.push_boolean(value),
+        Shape::Double(digits) if resp3 => call.push_tagged("double", |call| {
+            call.push_number(digits.parse().unwrap_or(f64::NAN))
+        }),
         Shape::BigNumber(digits) if resp3 => tagged(call, "big_number", digits),
-        Shape::Verbatim { format, text } if resp3 => {
-            let fields = [
-                ("string", call.new_string(text)?),
-                ("format", call.new_string(format)?),
-            ];
-            tagged(call, "verbatim_string", call.lua.create_table_from(fields)?)
-        }
-        Shape::Set(members) if resp3 => {
-            let set = call.lua.create_table()?;
-            for member in members {
-                set.raw_set(convert(member)?, true)?;
-            }
-            tagged(call, "set", set)
-        }
-        Shape::Map(entries) | Shape::NestedMap(entries) if resp3 => {
-            let map = call.lua.create_table()?;
-            for [key, value] in entries.as_chunks().0 {
-                map.raw_set(convert(key)?, convert(value)?)?;
-            }
-            tagged(call, "map", map)
-        }
+        Shape::Verbatim { format, text } if resp3 => call.push_tagged("verbatim_string", |call| {
+            let fields = call.push_table(0, 2)?;
+            call.set_field(fields, "string", |call| call.push_string(text))?;
+            call.set_field(fields, "format", |call| call.push_string(format))
+        }),
+        Shape::Set(members) if resp3 => call.push_tagged("set", |call| {
+            let set = call.push_table(0, 0)?;
+            members.iter().try_for_each(|member| {
+                push_reply(call, member, resp3)?;
+                call.push_boolean(true)?;
+                call.set(set)
+            })
+        }),
+        Shape::Map(entries) | Shape::NestedMap(entries) if resp3 => call.push_tagged("map", |call| {
+            let map = call.push_table(0, 0)?;
+            entries.as_chunks().0.iter().try_for_each(|[key, value]| {
+                push_reply(call, key, resp3)?;
+                push_reply(call, value, resp3)?;
+                call.set(map)
+            })
+        }),
         Shape::Pairs(elements) if resp3 => pairs(call, elements, resp3),
         Shape::NestedMap(elements) => pairs(call, elements, resp3),
 
-        Shape::Null | Shape::NullArray => Ok(Value::Boolean(false)),
-        Shape::Boolean(value) => Ok(Value::Integer(value.into())),
-        Shape::Double(digits) | Shape::BigNumber(digits) => call.new_string(digits.as_bytes()),
-        Shape::Verbatim { text, .. } => call.new_string(text),
+        Shape::Null | Shape::NullArray => call.push_boolean(false),
+        Shape::Boolean(value) => call.push_number(u8::from(value).into()),
+        Shape::Double(digits) | Shape::BigNumber(digits) => call.push_string(digits.as_bytes()),
+        Shape::Verbatim { text, .. } => call.push_string(text),
         Shape::Array(elements) | Shape::Set(elements) | Shape::Map(elements) | Shape::Pairs(elements) => {
-            sequence(call, elements.iter().map(convert))
+            sequence(call, elements, resp3)
         }
     }
 }
 
-fn pairs(call: &Call<'_>, elements: &[Reply], resp3: bool) -> Fallible<Value> {
-    let pair = |pair: &[Reply]| sequence(call, pair.iter().map(|reply| from_reply(call, reply, resp3)));
-    sequence(call, elements.chunks(2).map(pair))
+fn tagged(call: &mut Call<'_>, tag: &str, text: &str) -> Fallible<()> {
+    call.push_tagged(tag, |call| call.push_bytes(text.as_bytes()))
 }
 
-fn tagged(call: &Call<'_>, tag: &str, value: impl IntoLua) -> Fallible<Value> {
-    Ok(Value::Table(call.lua.create_table_from([(tag, value)])?))
+fn pairs(call: &mut Call<'_>, elements: &[Reply], resp3: bool) -> Fallible<()> {
+    let table = call.push_table(elements.len().div_ceil(2), 0)?;
+    (1..).zip(elements.chunks(2)).try_for_each(|(index, pair)| {
+        sequence(call, pair, resp3)?;
+        call.set_element(table, index)
+    })
 }
 
-fn sequence(call: &Call<'_>, values: impl ExactSizeIterator<Item = Fallible<Value>>) -> Fallible<Value> {
-    let table = call.lua.create_table_with_capacity(values.len(), 0)?;
-    for (index, value) in (1..).zip(values) {
-        table.raw_seti(index, value?)?;
-    }
-    Ok(Value::Table(table))
+fn sequence(call: &mut Call<'_>, elements: &[Reply], resp3: bool) -> Fallible<()> {
+    let table = call.push_table(elements.len(), 0)?;
+    (1..).zip(elements).try_for_each(|(index, element)| {
+        push_reply(call, element, resp3)?;
+        call.set_element(table, index)
+    })
 }
 
-/// Converts a script's result. Runs no metamethods.
-pub(crate) fn to_reply(context: &Context, value: Value, resp3: bool) -> Fallible<Reply> {
-    ReplyBuilder {
-        context,
-        resp3,
-        bytes_left: context.budget().reply_bytes,
-    }
-    .value(value, 0)
+/// Converts a script's result, which is in the last slot. Runs no metamethods.
+pub(crate) fn to_reply(call: &mut Call<'_>, resp3: bool) -> Fallible<Reply> {
+    let (slot, bytes_left) = (call.top(), call.context.budget().reply_bytes);
+    ReplyBuilder { resp3, bytes_left }.value(call, slot, 0)
 }
 
-struct ReplyBuilder<'a> {
-    context: &'a Context,
+struct ReplyBuilder {
     resp3: bool,
     bytes_left: usize,
 }
 
-impl ReplyBuilder<'_> {
+impl ReplyBuilder {
     fn reserve(&mut self, bytes: usize) -> Fallible<()> {
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(Limit::Reply)?;
-        self.context.charge(VALUE_STEPS)
+        Ok(())
     }
 
-    fn bytes(&mut self, string: &LuaString) -> Fallible<Bytes> {
-        let bytes = string.as_bytes();
-        self.reserve(bytes.len())?;
-        Ok(Bytes::copy_from_slice(&bytes))
+    fn bytes(&mut self, string: &[u8]) -> Fallible<Bytes> {
+        self.reserve(string.len())?;
+        Ok(Bytes::copy_from_slice(string))
     }
 
-    fn text(&mut self, string: &LuaString) -> Fallible<String> {
+    fn text(&mut self, string: &[u8]) -> Fallible<String> {
         let text = c_text(string);
         self.reserve(text.len())?;
         Ok(text)
     }
 
-    fn value(&mut self, value: Value, depth: usize) -> Fallible<Reply> {
+    fn value(&mut self, call: &mut Call<'_>, slot: usize, depth: usize) -> Fallible<Reply> {
         self.reserve(ELEMENT_BYTES)?;
-        Ok(match value {
-            Value::String(string) => Reply::Value(self.bytes(&string)?),
-            Value::Integer(number) => Reply::Integer(number),
+        call.context.charge(4 * VALUE_STEPS)?;
+        Ok(match call.value(slot) {
+            Value::String(string) => Reply::Value(self.bytes(string)?),
             Value::Number(number) => Reply::Integer(truncate(number)),
             Value::Boolean(value) if self.resp3 => Reply::boolean(value),
             Value::Boolean(true) => Reply::Integer(1),
-            Value::Table(_) if depth == REPLY_DEPTH_MAX => return Err(Limit::Nesting.into()),
-            Value::Table(table) => match self.scalar(&table)? {
-                Some(reply) => reply,
-                None => self.aggregate(&table, depth + 1)?,
-            },
+            Value::Table if depth == REPLY_DEPTH_MAX => return Err(Limit::Nesting.into()),
+            Value::Table => {
+                let top = call.top();
+                let scalar = self.scalar(call, slot)?;
+                call.truncate(top);
+                let reply = scalar.map_or_else(|| self.aggregate(call, slot, depth + 1), Ok)?;
+                call.truncate(top);
+                reply
+            }
             _ => Reply::Nil,
         })
     }
 
-    fn scalar(&mut self, table: &Table) -> Fallible<Option<Reply>> {
-        Ok(Some(if let Value::String(text) = table.raw_get("err")? {
-            Reply::Error(Error::custom(self.text(&text)?))
-        } else if let Value::String(text) = table.raw_get("ok")? {
-            Reply::status(&self.text(&text)?)
-        } else if let Some(number) = number_of(&table.raw_get("double")?) {
+    fn scalar(&mut self, call: &mut Call<'_>, table: usize) -> Fallible<Option<Reply>> {
+        if let Value::String(text) = call.push_field(table, "err")? {
+            return Ok(Some(Reply::Error(Error::custom(self.text(text)?))));
+        }
+        if let Value::String(text) = call.push_field(table, "ok")? {
+            return Ok(Some(Reply::status(&self.text(text)?)));
+        }
+        if let Value::Number(number) = call.push_field(table, "double")? {
             self.reserve(ELEMENT_BYTES)?;
-            Reply::double(number)
-        } else if let Value::String(digits) = table.raw_get("big_number")? {
-            Reply::big_number(&self.text(&digits)?)
-        } else if let Value::Table(fields) = table.raw_get("verbatim_string")?
-            && let Value::String(format) = fields.raw_get("format")?
-            && let Value::String(text) = fields.raw_get("string")?
-        {
-            self.reserve(3 * ELEMENT_BYTES)?;
-            Reply::verbatim(&format.as_bytes(), self.bytes(&text)?)
-        } else {
-            return Ok(None);
-        }))
+            return Ok(Some(Reply::double(number)));
+        }
+        if let Value::String(digits) = call.push_field(table, "big_number")? {
+            return Ok(Some(Reply::big_number(&self.text(digits)?)));
+        }
+        if call.push_field(table, "verbatim_string")? == Value::Table {
+            let fields = call.top();
+            call.push_field(fields, "format")?;
+            call.push_field(fields, "string")?;
+            if let (Value::String(format), Value::String(text)) = (call.value(fields + 1), call.last()) {
+                self.reserve(3 * ELEMENT_BYTES)?;
+                return Ok(Some(Reply::verbatim(format, self.bytes(text)?)));
+            }
+        }
+        Ok(None)
     }
 
-    fn aggregate(&mut self, table: &Table, depth: usize) -> Fallible<Reply> {
-        if let Value::Table(map) = table.raw_get("map")? {
-            let entries = self.entries(&map, |this, key, value| {
-                Ok((this.value(key, depth)?, this.value(value, depth)?))
+    fn aggregate(&mut self, call: &mut Call<'_>, table: usize, depth: usize) -> Fallible<Reply> {
+        if call.push_field(table, "map")? == Value::Table {
+            let entries = self.entries(call, |this, call, key| {
+                Ok((this.value(call, key, depth)?, this.value(call, key + 1, depth)?))
             });
             return entries.map(Reply::map);
         }
-        if let Value::Table(set) = table.raw_get("set")? {
+        if call.push_field(table, "set")? == Value::Table {
             return self
-                .entries(&set, |this, key, _| this.value(key, depth))
+                .entries(call, |this, call, key| this.value(call, key, depth))
                 .map(Reply::set);
         }
         // Only the outermost list is allocated at once, since the length of a sparse table can be far too high.
-        let expected = if depth == 1 { table.raw_len() } else { 0 };
+        let expected = if depth == 1 { call.length(table)? } else { 0 };
         let mut elements = Vec::with_capacity(expected.min(self.bytes_left / ELEMENT_BYTES));
-        for element in table.sequence_values() {
-            elements.push(self.value(element?, depth)?);
+        let slot = call.top() + 1;
+        for index in 1.. {
+            call.push_element(table, index)?;
+            if call.last() == Value::Nil {
+                break;
+            }
+            elements.push(self.value(call, slot, depth)?);
+            call.pop();
         }
         elements.shrink_to_fit();
         Ok(Reply::List(elements))
     }
 
+    /// Converts the entries of the table in the last slot. `convert` gets the slot of a key, which its value follows.
     fn entries<T>(
         &mut self,
-        table: &Table,
-        convert: impl Fn(&mut Self, Value, Value) -> Fallible<T>,
+        call: &mut Call<'_>,
+        convert: impl Fn(&mut Self, &mut Call<'_>, usize) -> Fallible<T>,
     ) -> Fallible<Vec<T>> {
         self.reserve(ELEMENT_BYTES)?;
         // Traversing a table that was once large takes long even if it is now empty.
-        self.context.bridge().poll()?;
-        let mut entries = Vec::new();
-        for entry in table.pairs() {
-            let (key, value) = entry?;
-            entries.push(convert(self, key, value)?);
-        }
+        call.context.bridge().poll()?;
+        let (table, mut entries) = (call.top(), Vec::new());
+        call.for_each(table, |call| {
+            entries.push(convert(self, call, table + 1)?);
+            Ok(true)
+        })?;
         Ok(entries)
     }
 }

@@ -1,7 +1,5 @@
 //! The errors of library functions, and the limits that abort a script.
 
-use mlua::Value;
-
 use crate::kv::{Code, Error};
 
 pub(crate) type Fallible<T> = Result<T, Fault>;
@@ -15,8 +13,10 @@ pub(crate) enum Fault {
     Argument(usize, String),
     /// Raised as the table `{err = ...}`.
     Reply(&'static str),
-    /// Raised unchanged.
-    Value(Value),
+    /// Raised as a string, without a position.
+    Text(String),
+    /// The error is the last value on the stack.
+    Raised,
     Abort(Error),
 }
 
@@ -27,6 +27,14 @@ impl Fault {
 
     pub(crate) fn argument(number: usize, text: impl Into<String>) -> Fault {
         Fault::Argument(number, text.into())
+    }
+
+    /// The reason to abort, where no script can catch the fault.
+    pub(crate) fn into_error(self) -> Error {
+        match self {
+            Fault::Abort(error) => error,
+            other => Error::custom(format!("ERR unhandled script error: {other:?}")),
+        }
     }
 }
 
@@ -68,35 +76,9 @@ impl Limit {
     }
 }
 
-/// mlua fails only when a resource is exhausted, because the engine runs all of a script's code under `pcall`.
-pub(crate) fn abort_reason(error: &mlua::Error) -> Error {
-    match error {
-        mlua::Error::CallbackError { cause, .. } => abort_reason(cause),
-        mlua::Error::MemoryError(_) => Limit::Memory.error(),
-        mlua::Error::StackError => Limit::Values.error(),
-        other => {
-            let text = other.to_string();
-            let line = text.lines().next().unwrap_or_default();
-            let line = line.trim_start_matches("runtime error: ");
-            match Limit::reported_by(line.as_bytes()) {
-                Some(limit) => limit.error(),
-                None => Error::new(
-                    Code::Err,
-                    format!("the Lua interpreter failed ({line}); nothing was written"),
-                ),
-            }
-        }
-    }
-}
-
 impl From<Limit> for Fault {
+    #[cold]
     fn from(limit: Limit) -> Fault {
         Fault::Abort(limit.error())
-    }
-}
-
-impl From<mlua::Error> for Fault {
-    fn from(error: mlua::Error) -> Fault {
-        Fault::Abort(abort_reason(&error))
     }
 }

@@ -98,6 +98,33 @@ fn memory_can_run_out_at_any_allocation() {
 }
 
 #[test]
+fn library_functions_keep_a_large_heap_within_its_limit_and_can_use_all_of_it() {
+    let with_bytes = |memory_bytes, source| {
+        let budget = Budget {
+            memory_bytes,
+            ..Budget::default()
+        };
+        let invocation = Invocation {
+            budget,
+            ..invocation(source)
+        };
+        assert_true("collectgarbage() return 1");
+        run(invocation, &mut Echo::default())
+    };
+    // The array takes 8 MiB, and the strings 3 MiB.
+    let decode = "return #cjson.decode('[' .. ('1,'):rep(2^19 - 1) .. '1]')";
+    assert_eq!(
+        with_bytes(12 << 20, decode),
+        Outcome::Returned(Reply::Integer(1 << 19))
+    );
+    assert_aborted(with_bytes(7 << 20, decode), "memory limit", decode);
+    let equal = "local s = ('a'):rep(3e6) return s:lower() == s";
+    assert_eq!(with_bytes(4 << 20, equal), Outcome::Returned(Reply::Integer(1)));
+    let other = "local s = ('a'):rep(3e6) pcall(s.upper, s)";
+    assert_aborted(with_bytes(4 << 20, other), "memory limit", other);
+}
+
+#[test]
 fn nesting_is_limited() {
     assert_exceed("nesting limit", &[
         "local function f() pcall(f) end f()",

@@ -2,6 +2,7 @@
 
 mod functions;
 mod isolation;
+mod libraries;
 mod limits;
 
 use bytes::Bytes;

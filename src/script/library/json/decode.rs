@@ -1,13 +1,12 @@
 //! `cjson.decode`.
 
-use mlua::{Table, Value};
-
 use super::settings::Settings;
 use crate::base::escape::hex_digit;
 use crate::base::limits::RECURSION_MAX;
 use crate::script::runtime::{Call, Fallible, Fault, Limit, VALUE_STEPS, c_string};
 
-pub(super) fn decode(call: &Call<'_>, settings: Settings, input: &[u8]) -> Fallible<Value> {
+/// Pushes the value.
+pub(super) fn decode(call: &mut Call<'_>, settings: Settings, input: &[u8]) -> Fallible<()> {
     if let [0, _, ..] | [_, 0, ..] = input {
         return Err(Fault::message("JSON parser does not support UTF-16 or UTF-32"));
     }
@@ -20,24 +19,24 @@ pub(super) fn decode(call: &Call<'_>, settings: Settings, input: &[u8]) -> Falli
         marked: rest,
     };
     let token = decoder.token()?;
-    let value = call
-        .context
-        .building(call.lua, input.len(), || decoder.value(token, 0))?;
+    decoder.value(token, 0)?;
     match decoder.token()? {
-        Token::End => Ok(value),
+        Token::End => Ok(()),
         other => Err(decoder.expected("the end", &other)),
     }
 }
 
 enum Token {
-    Scalar(Value),
+    /// These two are on the stack. A scalar has the name that errors give it.
+    String,
+    Scalar(&'static str),
     Punctuation(u8),
     End,
     Invalid(&'static str),
 }
 
-struct Decoder<'a> {
-    call: &'a Call<'a>,
+struct Decoder<'a, 'c> {
+    call: &'a mut Call<'c>,
     settings: Settings,
     length: usize,
     rest: &'a [u8],
@@ -45,27 +44,33 @@ struct Decoder<'a> {
     marked: &'a [u8],
 }
 
-impl Decoder<'_> {
-    fn value(&mut self, token: Token, depth: usize) -> Fallible<Value> {
+impl<'a> Decoder<'a, '_> {
+    fn value(&mut self, token: Token, depth: usize) -> Fallible<()> {
         match token {
-            Token::Scalar(value) => Ok(value),
-            Token::Punctuation(b'[') => self.table(b']', depth + 1).map(Value::Table),
-            Token::Punctuation(b'{') => self.table(b'}', depth + 1).map(Value::Table),
+            Token::String | Token::Scalar(_) => Ok(()),
+            Token::Punctuation(b'[') => self.table(b']', depth + 1),
+            Token::Punctuation(b'{') => self.table(b'}', depth + 1),
             other => Err(self.expected("value", &other)),
         }
     }
 
     /// Reads an array or object up to its closing bracket.
-    fn table(&mut self, closer: u8, depth: usize) -> Fallible<Table> {
+    fn table(&mut self, closer: u8, depth: usize) -> Fallible<()> {
         self.check_depth(depth)?;
-        let table = self.call.lua.create_table()?;
+        let table = self.call.push_table(0, 0)?;
         for index in 1.. {
-            let (key, token) = match self.token()? {
+            match self.token()? {
                 Token::Punctuation(byte) if byte == closer && index == 1 => break,
-                token if closer == b']' => (Value::Integer(index), token),
-                token => (self.key(token)?, self.token()?),
-            };
-            table.raw_set(key, self.value(token, depth)?)?;
+                token if closer == b']' => {
+                    self.value(token, depth)?;
+                    self.call.set_element(table, index)?;
+                }
+                token => {
+                    self.key(token)?;
+                    self.token().and_then(|token| self.value(token, depth))?;
+                    self.call.set(table)?;
+                }
+            }
             match self.token()? {
                 Token::Punctuation(b',') => {}
                 Token::Punctuation(byte) if byte == closer => break,
@@ -73,15 +78,15 @@ impl Decoder<'_> {
                 other => return Err(self.expected("comma or object end", &other)),
             }
         }
-        Ok(table)
+        Ok(())
     }
 
-    fn key(&mut self, token: Token) -> Fallible<Value> {
-        let Token::Scalar(key @ Value::String(_)) = token else {
+    fn key(&mut self, token: Token) -> Fallible<()> {
+        let Token::String = token else {
             return Err(self.expected("object key string", &token));
         };
         match self.token()? {
-            Token::Punctuation(b':') => Ok(key),
+            Token::Punctuation(b':') => Ok(()),
             other => Err(self.expected("colon", &other)),
         }
     }
@@ -108,13 +113,20 @@ impl Decoder<'_> {
                 Token::Punctuation(*byte)
             }
             _ if self.skip(b"\"") => self.string()?,
-            _ if self.skip(b"true") => Token::Scalar(Value::Boolean(true)),
-            _ if self.skip(b"false") => Token::Scalar(Value::Boolean(false)),
-            _ if self.skip(b"null") => Token::Scalar(Value::NULL),
+            _ if self.skip(b"true") => self
+                .call
+                .push_boolean(true)
+                .map(|()| Token::Scalar("T_BOOLEAN"))?,
+            _ if self.skip(b"false") => self
+                .call
+                .push_boolean(false)
+                .map(|()| Token::Scalar("T_BOOLEAN"))?,
+            _ if self.skip(b"null") => self.call.push_null().map(|()| Token::Scalar("T_NULL"))?,
             _ => self.number()?,
         };
-        self.call.context.charge(VALUE_STEPS)?;
-        self.call.context.charge_bytes(before - self.rest.len())?;
+        self.call
+            .context
+            .charge(VALUE_STEPS + (before - self.rest.len()) / 4)?;
         Ok(token)
     }
 
@@ -133,7 +145,7 @@ impl Decoder<'_> {
         matches && self.rest.split_off(..prefix.len()).is_some()
     }
 
-    fn skip_while(&mut self, accepts: impl Fn(&u8) -> bool) -> &[u8] {
+    fn skip_while(&mut self, accepts: impl Fn(&u8) -> bool) -> &'a [u8] {
         let count = self.rest.iter().take_while(|byte| accepts(byte)).count();
         self.rest.split_off(..count).unwrap_or_default()
     }
@@ -161,14 +173,20 @@ impl Decoder<'_> {
             _ => return Ok(Token::Invalid("invalid token")),
         }
         let (text, _) = self.marked.split_at(self.marked.len() - self.rest.len());
-        let number = match String::from_utf8_lossy(text).parse() {
-            Ok(number) => Some(number),
+        let number = match str::from_utf8(text).ok().and_then(|text| text.parse().ok()) {
+            Some(number) => Some(number),
             // Lua parses hexadecimal.
-            Err(_) => self.call.coerce_number(&self.call.new_string(text)?)?,
+            None => {
+                self.call.push_string(text)?;
+                self.call
+                    .coerce_number(self.call.top())
+                    .inspect(|_| self.call.pop())?
+            }
         };
-        Ok(number.map_or(Token::Invalid("invalid number"), |number| {
-            Token::Scalar(Value::Number(number))
-        }))
+        let Some(number) = number else {
+            return Ok(Token::Invalid("invalid number"));
+        };
+        self.call.push_number(number).map(|()| Token::Scalar("T_NUMBER"))
     }
 
     fn skip_decimal(&mut self) {
@@ -187,10 +205,15 @@ impl Decoder<'_> {
     fn string(&mut self) -> Fallible<Token> {
         let mut text = Vec::new();
         loop {
+            let plain = self.skip_while(|byte| !matches!(byte, b'"' | b'\\'));
+            let is_complete = self.skip(b"\"");
+            if is_complete && text.is_empty() {
+                return self.call.push_bytes(plain).map(|()| Token::String);
+            }
             self.call.context.charge(1)?;
-            text.extend_from_slice(self.skip_while(|byte| !matches!(byte, b'"' | b'\\')));
-            if self.skip(b"\"") {
-                return self.call.new_string(&text).map(Token::Scalar);
+            text.extend_from_slice(plain);
+            if is_complete {
+                return self.call.push_bytes(&text).map(|()| Token::String);
             }
             let position = self.rest;
             match self.escape() {
@@ -233,10 +256,8 @@ impl Decoder<'_> {
 
     fn expected(&self, wanted: &str, found: &Token) -> Fault {
         let found = match found {
-            Token::Scalar(Value::String(_)) => "T_STRING",
-            Token::Scalar(Value::Number(_)) => "T_NUMBER",
-            Token::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
-            Token::Scalar(_) => "T_NULL",
+            Token::String => "T_STRING",
+            Token::Scalar(name) => name,
             Token::Punctuation(b'[') => "T_ARR_BEGIN",
             Token::Punctuation(b']') => "T_ARR_END",
             Token::Punctuation(b'{') => "T_OBJ_BEGIN",

@@ -1,66 +1,51 @@
 //! `cjson.encode`.
 
-use mlua::{Function, LuaString, Table, Value};
-
 use super::settings::Settings;
 use crate::base::limits::RECURSION_MAX;
 use crate::script::library::table::Keys;
-use crate::script::runtime::{Buffer, Call, Fallible, Fault, Limit, VALUE_STEPS, number_of, type_name};
+use crate::script::runtime::{Buffer, Call, Fallible, Fault, Limit, VALUE_STEPS, Value, digits};
 
-pub(super) fn encode(
-    call: &Call<'_>,
-    settings: Settings,
-    format: &Function,
-    value: &Value,
-) -> Fallible<Value> {
+/// Pushes the text of the first argument.
+pub(super) fn encode(call: &mut Call<'_>, settings: Settings) -> Fallible<()> {
     let mut encoder = Encoder {
-        call,
         settings,
-        format,
-        out: Buffer::new(call),
+        out: Buffer::new(call.context),
     };
-    encoder.value(value, 0)?;
-    encoder.out.finish()
+    encoder.value(call, 1, 0)?;
+    encoder.out.finish(call)
 }
 
 struct Encoder<'a> {
-    call: &'a Call<'a>,
     settings: Settings,
-    format: &'a Function,
     out: Buffer<'a>,
 }
 
 impl Encoder<'_> {
-    fn value(&mut self, value: &Value, depth: usize) -> Fallible<()> {
-        self.call.context.charge(VALUE_STEPS)?;
-        match value {
-            Value::Nil | Value::LightUserData(_) => self.out.push(b"null"),
+    fn value(&mut self, call: &mut Call<'_>, slot: usize, depth: usize) -> Fallible<()> {
+        call.context.charge(2 * VALUE_STEPS)?;
+        match call.value(slot) {
+            Value::Nil | Value::Null => self.out.push(b"null"),
             Value::Boolean(true) => self.out.push(b"true"),
             Value::Boolean(false) => self.out.push(b"false"),
-            Value::Integer(number) => self.number(*number as f64),
-            Value::Number(number) => self.number(*number),
-            Value::String(text) => self.string(&text.as_bytes()),
-            Value::Table(table) => match self.array_length(table, depth + 1)? {
-                Some(length) => self.array(table, length, depth + 1),
-                None => self.object(table, depth + 1),
+            Value::Number(number) => self.number(number),
+            Value::String(text) => self.string(text),
+            Value::Table => match self.array_length(call, slot, depth + 1)? {
+                Some(length) => self.array(call, slot, length, depth + 1),
+                None => self.object(call, slot, depth + 1),
             },
-            other => Err(unsupported(type_name(other), "type not supported")),
+            other => Err(unsupported(other.type_name(), "type not supported")),
         }
     }
 
     fn number(&mut self, number: f64) -> Fallible<()> {
-        let precision = self.settings.precision;
         if !number.is_finite() && self.settings.invalid_as_null {
             self.out.push(b"null")
         } else if !number.is_finite() && !self.settings.encode_invalid {
             Err(unsupported("number", "must not be NaN or Inf"))
         } else if number.is_nan() {
             self.out.push(b"nan")
-        } else if number.fract() == 0.0 && number.abs() < 10u64.pow(precision as u32) as f64 {
-            self.out.push(number.to_string().as_bytes())
         } else {
-            let digits: LuaString = self.format.call((format!("%.{precision}g"), number))?;
-            self.out.push(&digits.as_bytes())
+            self.out.push(&digits(number, self.settings.precision as u32))
         }
     }
 
@@ -86,7 +71,7 @@ impl Encoder<'_> {
     }
 
     /// Checks that a table can be encoded at this depth. Returns `None` for an object.
-    fn array_length(&self, table: &Table, depth: usize) -> Fallible<Option<i64>> {
+    fn array_length(&self, call: &mut Call<'_>, table: usize, depth: usize) -> Fallible<Option<i64>> {
         let settings = &self.settings;
         if depth as i64 > settings.encode_depth {
             return Err(Fault::Message(format!(
@@ -96,7 +81,7 @@ impl Encoder<'_> {
         if depth > RECURSION_MAX {
             return Err(Limit::Nesting.into());
         }
-        let keys = Keys::of(self.call, table)?;
+        let keys = Keys::of(call, table, false)?;
         let longest = settings.sparse_safe.max(keys.count * settings.sparse_ratio);
         match keys.highest_index {
             None | Some(0) => Ok(None),
@@ -106,38 +91,40 @@ impl Encoder<'_> {
         }
     }
 
-    fn array(&mut self, table: &Table, length: i64, depth: usize) -> Fallible<()> {
+    fn array(&mut self, call: &mut Call<'_>, table: usize, length: i64, depth: usize) -> Fallible<()> {
         for index in 1..=length {
             self.out.push(if index == 1 { b"[" } else { b"," })?;
-            self.value(&table.raw_get(index)?, depth)?;
+            call.push_element(table, index)?;
+            self.value(call, call.top(), depth)?;
+            call.pop();
         }
         self.out.push(b"]")
     }
 
-    fn object(&mut self, table: &Table, depth: usize) -> Fallible<()> {
+    fn object(&mut self, call: &mut Call<'_>, table: usize, depth: usize) -> Fallible<()> {
         self.out.push(b"{")?;
-        for (index, entry) in table.pairs().enumerate() {
-            let (key, value) = entry?;
-            if index > 0 {
+        let (start, key) = (self.out.len(), call.top() + 1);
+        call.for_each(table, |call| {
+            if self.out.len() > start {
                 self.out.push(b",")?;
             }
-            self.key(&key)?;
-            self.value(&value, depth)?;
-        }
+            self.key(call.value(key))?;
+            self.value(call, key + 1, depth).map(|()| true)
+        })?;
         self.out.push(b"}")
     }
 
-    fn key(&mut self, key: &Value) -> Fallible<()> {
-        match (key, number_of(key)) {
-            (Value::String(text), _) => self.string(&text.as_bytes())?,
-            (_, Some(number)) => {
+    fn key(&mut self, key: Value<'_>) -> Fallible<()> {
+        match key {
+            Value::String(text) => self.string(text)?,
+            Value::Number(number) => {
                 self.out.push(b"\"")?;
                 self.number(number)?;
                 self.out.push(b"\"")?;
             }
             _ => {
                 return Err(unsupported(
-                    type_name(key),
+                    key.type_name(),
                     "table key must be a number or string",
                 ));
             }

@@ -10,51 +10,73 @@ mod settings;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Function, Value};
-
 pub(super) use settings::Settings;
 
-use crate::script::runtime::{Call, Fallible, Fault, Module};
+use crate::script::runtime::{Call, Fallible, Fault, Module, Stored, Value};
 
 /// The cost of `cjson.new`.
-const INSTANCE_STEPS: usize = 2048;
+const INSTANCE_STEPS: usize = 512;
 
-/// `format` is Lua's own `string.format`.
-pub(super) fn install(
-    module: &Module<'_>,
-    settings: &Rc<Cell<Settings>>,
-    format: &Function,
-) -> mlua::Result<()> {
-    module.set("_NAME", "cjson")?;
-    module.set("_VERSION", "2.1.0")?;
-    module.set("null", Value::NULL)?;
-    settings::install(module, settings)?;
+/// The fields that `cjson.new` copies.
+const FIELDS: [&str; 13] = [
+    "_NAME",
+    "_VERSION",
+    "null",
+    "encode_sparse_array",
+    "encode_max_depth",
+    "decode_max_depth",
+    "encode_number_precision",
+    "encode_keep_buffer",
+    "decode_invalid_numbers",
+    "encode_invalid_numbers",
+    "decode",
+    "encode",
+    "new",
+];
 
-    let current = settings.clone();
+pub(super) fn install(module: &Module<'_>, shared: &Rc<Cell<Settings>>) -> Fallible<()> {
+    module.set("_NAME", |call| call.push_bytes(b"cjson"))?;
+    module.set("_VERSION", |call| call.push_bytes(b"2.1.0"))?;
+    module.set("null", |call| call.push_null())?;
+    settings::install(module, shared)?;
+
+    let (for_decode, for_encode, template) = (shared.clone(), shared.clone(), module.table.clone());
     module.define("decode", move |call| {
-        sole_argument(call)?;
-        decode::decode(call, current.get(), &call.bytes(1)?)
+        ensure_one_argument(call)?;
+        let (settings, input) = (Settings::of(call, &for_decode)?, call.bytes(1)?);
+        decode::decode(call, settings, &input)
     })?;
-    let (current, formatter) = (settings.clone(), format.clone());
     module.define("encode", move |call| {
-        encode::encode(call, current.get(), &formatter, sole_argument(call)?)
+        ensure_one_argument(call)?;
+        let settings = Settings::of(call, &for_encode)?;
+        encode::encode(call, settings)
     })?;
-    let format = format.clone();
-    module.define("new", move |call| {
-        call.context.charge(INSTANCE_STEPS)?;
-        let instance = call.lua.create_table()?;
-        install(
-            &Module::new(call.lua, call.context, instance.clone()),
-            &Rc::default(),
-            &format,
-        )?;
-        Ok(instance)
-    })
+    module.define("new", move |call| new_instance(call, &template))
 }
 
-fn sole_argument<'a>(call: &'a Call<'_>) -> Fallible<&'a Value> {
-    match call.args.as_slice() {
-        [value] => Ok(value),
+/// Copies the library, and binds each function to a table with the new settings.
+fn new_instance(call: &mut Call<'_>, template: &Stored) -> Fallible<()> {
+    call.context.charge(INSTANCE_STEPS)?;
+    let (instance, settings) = (call.push_table(0, 0)?, call.push_table(0, 0)?);
+    Settings::default().write(call, settings)?;
+    call.push_stored(template)?;
+    let template = call.top();
+    for name in FIELDS {
+        call.set_field(instance, name, |call| {
+            if call.push_field(template, name)? == Value::Function {
+                call.push_copy(settings)?;
+                call.bind(1)?;
+            }
+            Ok(())
+        })?;
+    }
+    call.truncate(instance);
+    Ok(())
+}
+
+fn ensure_one_argument(call: &Call<'_>) -> Fallible<()> {
+    match call.count() {
+        1 => Ok(()),
         _ => Err(Fault::argument(1, "expected 1 argument")),
     }
 }

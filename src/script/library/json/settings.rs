@@ -4,11 +4,9 @@ use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use mlua::{IntoLuaMulti, Value};
-
 use crate::base::escape::excerpt;
 use crate::base::limits::RECURSION_MAX;
-use crate::script::runtime::{Call, Fallible, Fault, Module};
+use crate::script::runtime::{Call, Fallible, Fault, Module, Value};
 
 const INTEGER_MAX: i64 = i32::MAX as i64;
 
@@ -46,13 +44,83 @@ impl Default for Settings {
     }
 }
 
-pub(super) fn install(module: &Module<'_>, shared: &Rc<Cell<Settings>>) -> mlua::Result<()> {
+impl Settings {
+    /// Those of the running function: an instance from `cjson.new` has a table of its own.
+    #[inline]
+    pub(super) fn of(call: &mut Call<'_>, shared: &Cell<Settings>) -> Fallible<Settings> {
+        if call.bound(1)? == Value::Nil {
+            return Ok(shared.get());
+        }
+        call.push_bound(1)?;
+        let (table, mut settings) = (call.top(), Settings::default());
+        let (integers, switches) = settings.fields();
+        for index in 1..=integers.len() + switches.len() {
+            call.push_element(table, index as i64)?;
+        }
+        let mut values = (table + 1..).map(|slot| call.value(slot));
+        for (field, value) in integers.into_iter().zip(&mut values) {
+            *field = value.integer().unwrap_or(*field);
+        }
+        for (field, value) in switches.into_iter().zip(values) {
+            *field = value.is_true();
+        }
+        call.truncate(table - 1);
+        Ok(settings)
+    }
+
+    fn save(self, call: &mut Call<'_>, shared: &Cell<Settings>) -> Fallible<()> {
+        if call.bound(1)? == Value::Nil {
+            shared.set(self);
+            return Ok(());
+        }
+        call.push_bound(1)?;
+        self.write(call, call.top()).map(|()| call.pop())
+    }
+
+    pub(super) fn write(mut self, call: &mut Call<'_>, table: usize) -> Fallible<()> {
+        let ((integers, switches), mut indexes) = (self.fields(), 1..);
+        for (field, index) in integers.into_iter().zip(&mut indexes) {
+            call.push_number(*field as f64)?;
+            call.set_element(table, index)?;
+        }
+        for (field, index) in switches.into_iter().zip(indexes) {
+            call.push_boolean(*field)?;
+            call.set_element(table, index)?;
+        }
+        Ok(())
+    }
+
+    fn fields(&mut self) -> ([&mut i64; 5], [&mut bool; 5]) {
+        let Settings {
+            sparse_ratio,
+            sparse_safe,
+            sparse_as_object,
+            encode_depth,
+            decode_depth,
+            precision,
+            encode_invalid,
+            invalid_as_null,
+            decode_invalid,
+            keep_buffer,
+        } = self;
+        (
+            [sparse_ratio, sparse_safe, encode_depth, decode_depth, precision],
+            [
+                sparse_as_object,
+                encode_invalid,
+                invalid_as_null,
+                decode_invalid,
+                keep_buffer,
+            ],
+        )
+    }
+}
+
+pub(super) fn install(module: &Module<'_>, shared: &Rc<Cell<Settings>>) -> Fallible<()> {
     define(module, shared, "encode_sparse_array", |call, settings| {
-        Ok((
-            switch(call, &mut settings.sparse_as_object)?,
-            integer(call, 2, 0..=INTEGER_MAX, &mut settings.sparse_ratio)?,
-            integer(call, 3, 0..=INTEGER_MAX, &mut settings.sparse_safe)?,
-        ))
+        switch(call, &mut settings.sparse_as_object)?;
+        integer(call, 2, 0..=INTEGER_MAX, &mut settings.sparse_ratio)?;
+        integer(call, 3, 0..=INTEGER_MAX, &mut settings.sparse_safe)
     })?;
     define(module, shared, "encode_max_depth", |call, settings| {
         integer(call, 1, 1..=INTEGER_MAX, &mut settings.encode_depth)
@@ -70,35 +138,34 @@ pub(super) fn install(module: &Module<'_>, shared: &Rc<Cell<Settings>>) -> mlua:
         switch(call, &mut settings.decode_invalid)
     })?;
     define(module, shared, "encode_invalid_numbers", |call, settings| {
-        if !call.value(1).is_nil() {
-            settings.invalid_as_null = call.value(1).as_string().is_some_and(|option| *option == "null");
+        if call.argument(1) != Value::Nil {
+            settings.invalid_as_null = call.argument(1) == Value::String(b"null");
         }
         if settings.invalid_as_null {
-            return call.new_string(b"null");
+            return call.push_bytes(b"null");
         }
-        switch(call, &mut settings.encode_invalid).map(Value::Boolean)
+        switch(call, &mut settings.encode_invalid)
     })
 }
 
-fn define<R: IntoLuaMulti + 'static>(
+fn define(
     module: &Module<'_>,
     shared: &Rc<Cell<Settings>>,
     name: &str,
-    update: fn(&Call<'_>, &mut Settings) -> Fallible<R>,
-) -> mlua::Result<()> {
+    update: fn(&mut Call<'_>, &mut Settings) -> Fallible<()>,
+) -> Fallible<()> {
     let shared = shared.clone();
     module.define(name, move |call| {
-        let mut settings = shared.get();
-        let result = update(call, &mut settings)?;
-        shared.set(settings);
-        Ok(result)
+        let mut settings = Settings::of(call, &shared)?;
+        update(call, &mut settings)?;
+        settings.save(call, &shared)
     })
 }
 
-fn switch(call: &Call<'_>, setting: &mut bool) -> Fallible<bool> {
-    *setting = match call.value(1) {
+fn switch(call: &mut Call<'_>, setting: &mut bool) -> Fallible<()> {
+    *setting = match call.argument(1) {
         Value::Nil => *setting,
-        Value::Boolean(value) => *value,
+        Value::Boolean(value) => value,
         _ => match &*call.bytes(1)? {
             b"on" => true,
             b"off" => false,
@@ -110,10 +177,15 @@ fn switch(call: &Call<'_>, setting: &mut bool) -> Fallible<bool> {
             }
         },
     };
-    Ok(*setting)
+    call.push_boolean(*setting)
 }
 
-fn integer(call: &Call<'_>, number: usize, range: RangeInclusive<i64>, setting: &mut i64) -> Fallible<i64> {
+fn integer(
+    call: &mut Call<'_>,
+    number: usize,
+    range: RangeInclusive<i64>,
+    setting: &mut i64,
+) -> Fallible<()> {
     *setting = call.integer_or(number, *setting)?;
     if !range.contains(setting) {
         return Err(Fault::argument(
@@ -121,5 +193,5 @@ fn integer(call: &Call<'_>, number: usize, range: RangeInclusive<i64>, setting: 
             format!("expected integer between {} and {}", range.start(), range.end()),
         ));
     }
-    Ok(*setting)
+    call.push_number(*setting as f64)
 }
