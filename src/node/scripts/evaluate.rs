@@ -169,7 +169,8 @@ impl<'a> Run<'a> {
         let reply = self.call(request, &program);
         self.draft.select(db).map_err(Failure::Aborted)?;
         let reply = reply?;
-        if program.callee.is_none() {
+        // A request without source has found its code in the state.
+        if request.source.is_some() && program.callee.is_none() {
             let is_load = request.action == ScriptAction::Load;
             self.draft
                 .cache(&program.sha, program.source, is_load)

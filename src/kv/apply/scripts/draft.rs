@@ -64,7 +64,8 @@ pub(crate) struct Draft<'a> {
     changes_data: bool,
     lookups: Lookups,
     initial_bytes: u64,
-    initial_sum: u64,
+    /// Taken before the first write.
+    initial_sum: Option<u64>,
     initial_time_ms: u64,
     /// Of the steps of a transaction.
     reply_bytes: usize,
@@ -88,7 +89,7 @@ impl<'a> Draft<'a> {
         store.authorize(request)?;
         Ok(Draft {
             initial_bytes: store.bytes(),
-            initial_sum: store.sum(),
+            initial_sum: None,
             initial_time_ms,
             charges: Charges::new(store.level(), slice.is_some()),
             store,
@@ -162,20 +163,19 @@ impl<'a> Draft<'a> {
             let text = "Script attempted to access a non local key in a cluster node";
             return Ok(error.moved_slot().map_or(error, |_| err(text)).into());
         }
-        self.lookups += self.store.db(self.db).lookups_of(&statement);
         let write = match statement {
             Statement::Read(read) => {
                 self.check_due(read.scope())?;
                 let (user, now_ms) = (&self.request.user, self.store.time_ms);
                 self.reads.extend_for_script(self.charges.execution);
-                let reply = self
-                    .store
-                    .db(self.db)
-                    .read_within(&read, user, now_ms, &mut self.reads);
+                let db = self.store.db(self.db);
+                let reply = db.read_within(&read, user, now_ms, &mut self.reads);
+                self.lookups += db.lookups_of_read(&read, Some(&reply));
                 return within_budget(&self.reads, reply);
             }
             Statement::Write(write) => write,
         };
+        self.lookups += self.store.db(self.db).lookups_of_write(&write);
         if let Some(db) = write.selects() {
             return Ok(self.select(db).map_or_else(Reply::Error, |()| Reply::Ok));
         }
@@ -204,6 +204,7 @@ impl<'a> Draft<'a> {
     fn write(&mut self, write: Mutation) -> Result<Reply, Error> {
         let (keys, processed_bytes) = (write.scope().keys().count(), self.processed_bytes);
         self.charge_work(&write, keys)?;
+        self.initial_sum.get_or_insert_with(|| self.store.sum());
         self.budget.extend(self.charges.execution);
         let (mark, changes) = (self.store.mark(), self.store.changes().len());
         let (reply_left, messages) = (self.budget.reply_left(), self.store.messages().len());
@@ -285,7 +286,7 @@ impl<'a> Draft<'a> {
     /// If the commands have changed nothing, forgets them and returns the store to its previous entry.
     fn rewind_if_unchanged(&mut self) -> bool {
         let store = &mut *self.store;
-        if store.sum() == self.initial_sum && !store.has_events() {
+        if !store.has_events() && self.initial_sum.is_some_and(|sum| sum == store.sum()) {
             self.writes = Commands::default();
         }
         // A key that the script found expired must stay so, and only an entry advances the log's time.
