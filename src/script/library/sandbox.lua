@@ -36,13 +36,27 @@ function globals.pcall(...)
   return settle_as_text(pcall(...))
 end
 
+-- The handler of the innermost `xpcall`, which cannot yield. It is weak, because an abort leaves the handler here.
+local innermost = setmetatable({}, { __mode = "v" })
+
+local function relay(problem)
+  -- Hooks are disabled while an error from a hook is handled, so an abort must not reach the script's handler.
+  local catchable, value = pcall(caught, problem)
+  if not catchable then return value end
+  local handler = innermost[1]
+  return handler(value)
+end
+
+local function leave(outer, ok, ...)
+  innermost[1] = outer
+  if ok then return true, ... end
+  return false, caught((...))
+end
+
 function globals.xpcall(body, handler)
-  return settle(xpcall(body, function(problem)
-    -- Hooks are disabled while an error from a hook is handled, so an abort must not reach the script's handler.
-    local catchable, value = pcall(caught, problem)
-    if catchable then return handler(value) end
-    return value
-  end))
+  local outer = innermost[1]
+  innermost[1] = handler
+  return leave(outer, xpcall(body, relay))
 end
 
 function coroutine.resume(...)

@@ -47,6 +47,19 @@ fn a_replacement_table_may_have_a_metatable_or_be_a_view() {
 }
 
 #[test]
+fn each_error_reaches_the_handler_of_its_own_call() {
+    assert_true(
+        "local function tagging(tag) return function(problem) return tag .. problem end end
+        local function body()
+            local _, inner = coroutine.wrap(function() return xpcall(function() error('x', 0) end, tagging('b')) end)()
+            xpcall(collectgarbage, tagging('c'))
+            error(inner, 0)
+        end
+        return select(2, xpcall(body, tagging('a'))) == 'abx'",
+    );
+}
+
+#[test]
 fn numbers_reach_commands_with_all_their_digits() {
     assert_true(
         "local sent = redis.call('echo', -0, -7, 2^53, 1e17, 0.1)
