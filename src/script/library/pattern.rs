@@ -10,7 +10,7 @@ use crate::base::limits::RECURSION_MAX;
 use crate::script::runtime::{Context, Fallible, Fault, Limit};
 
 const CAPTURES_MAX: usize = 32;
-/// A repetition is charged after this many bytes.
+/// A run of similar bytes is charged in chunks of this size.
 const RUN_BYTES: usize = 32;
 
 #[derive(Clone, Copy)]
@@ -45,14 +45,43 @@ impl<'a> Matcher<'a> {
         from: usize,
         is_anchored: bool,
     ) -> Fallible<Option<Range<usize>>> {
-        for start in from..=self.subject.len() {
+        let mut start = from;
+        while start <= self.subject.len() {
             self.captures.clear();
             let end = self.advance(pattern, start, 0)?;
             if end.is_some() || is_anchored {
                 return Ok(end.map(|end| start..end));
             }
+            start += 1;
+            if let Some(class) = self.required_class(pattern)? {
+                start = self.run_end(class, false, start)?;
+            }
         }
         Ok(None)
+    }
+
+    /// The class that the first byte of every match is in, if the pattern starts with one.
+    fn required_class<'p>(&self, pattern: &'p [u8]) -> Fallible<Option<&'p [u8]>> {
+        if let [] | [b'$'] | [b'(' | b')', ..] | [b'%', b'b' | b'f' | b'0'..=b'9', ..] = pattern {
+            return Ok(None);
+        }
+        let (class, rest) = self.split_class(pattern)?;
+        Ok((!matches!(rest, [b'?' | b'*' | b'-', ..])).then_some(class))
+    }
+
+    /// The end of the bytes at `from` that are all in the class, or all outside it.
+    #[inline]
+    fn run_end(&self, class: &[u8], is_inside: bool, from: usize) -> Fallible<usize> {
+        let (mut end, continues) = (from, |byte: &&u8| in_class(class, **byte) == is_inside);
+        for chunk in self.text(from..self.subject.len()).chunks(RUN_BYTES) {
+            let length = chunk.iter().take_while(continues).count();
+            self.context.charge((1 + length) * class.len())?;
+            end += length;
+            if length < chunk.len() {
+                break;
+            }
+        }
+        Ok(end)
     }
 
     /// The captures of the last match.
@@ -139,16 +168,7 @@ impl<'a> Matcher<'a> {
     }
 
     fn longest(&mut self, class: &[u8], rest: &[u8], from: usize, depth: usize) -> Fallible<Option<usize>> {
-        let mut last = from;
-        for run in self.text(from..self.subject.len()).chunks(RUN_BYTES) {
-            let accepted = run.iter().take_while(|&&byte| in_class(class, byte)).count();
-            self.context.charge((1 + accepted) * class.len())?;
-            last += accepted;
-            if accepted < run.len() {
-                break;
-            }
-        }
-        for at in (from..=last).rev() {
+        for at in (from..=self.run_end(class, true, from)?).rev() {
             if let Some(end) = self.advance(rest, at, depth + 1)? {
                 return Ok(Some(end));
             }

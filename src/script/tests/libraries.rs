@@ -38,6 +38,21 @@ fn iterators_over_matches_are_independent_and_outlive_a_collection() {
 }
 
 #[test]
+fn a_search_skips_no_offset_at_which_the_pattern_matches() {
+    assert_true(
+        "local subject = ('x'):rep(40) .. '(ab) 12$'
+        for pattern in ('a b+ z z? z*1 z-2 $ $+ %d+ [^x]b %b() %f[%d] (a) ()1 . %$'):gmatch('%S+') do
+            for from = 1, #subject + 1 do
+                local expected
+                for at = #subject + 1, from, -1 do expected = subject:find('^' .. pattern, at) or expected end
+                assert(subject:find(pattern, from) == expected, pattern)
+            end
+        end
+        return true",
+    );
+}
+
+#[test]
 fn a_replacement_table_may_have_a_metatable_or_be_a_view() {
     assert_true(
         "local inherits = setmetatable({a = 1}, {__index = {b = 2}})
