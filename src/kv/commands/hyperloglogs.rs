@@ -1,5 +1,7 @@
 //! Commands on HyperLogLogs, which are strings.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::collections::prelude::*;
 use crate::kv::types::hyperloglog::{
     DENSE_BYTES, HyperLogLog, Invalid, REGISTERS, SELF_TEST_ELEMENTS, VALID_MAX_BYTES, encode, estimate,
@@ -125,7 +127,7 @@ fn store(db: &mut DbMut<'_>, key: &[u8], string: Vec<u8>, budget: &mut Budget) -
     budget.check_memory(db.read(), key, string.len())?;
     budget.store(string.len())?;
     let replaced = db.read().length(key).min(string.len());
-    db.put(key, &string.into(), kept);
+    db.put_built(key, string, kept);
     if db.merge_last_change() {
         budget.deallocate(replaced);
     }
@@ -199,7 +201,22 @@ impl WriteOp for MakeDense {
 
 impl ReadOp for CountDistinct {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
-        union(db, &self.keys, budget).map(|(registers, _)| integer(estimate(&registers)))
+        let [key] = self.keys.as_slice() else {
+            return union(db, &self.keys, budget).map(|(registers, _)| integer(estimate(&registers)));
+        };
+        // The price is that of a union, because it must not depend on this node's cache.
+        budget.spend(PASS_WORK)?;
+        budget.lookup(key)?;
+        let cache = db.get(key).and_then(Record::estimate);
+        let count = with(db, key, budget, |counter| {
+            let known = cache.map(|cache| cache.load(Relaxed)).filter(|count| *count > 0);
+            known.unwrap_or_else(|| {
+                let count = counter.estimate();
+                cache.inspect(|cache| cache.store(count, Relaxed));
+                count
+            })
+        })?;
+        Ok(integer(count.unwrap_or(0)))
     }
 }
 
@@ -230,5 +247,40 @@ impl ReadOp for SelfTest {
     fn run(&self, _: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         budget.lookups(to_usize(SELF_TEST_ELEMENTS))?;
         (self_test().then_some(Reply::Ok)).ok_or_else(|| err("the self-test of HyperLogLog failed"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Store, Write};
+
+    #[test]
+    fn a_cached_estimate_ends_with_its_value_and_costs_the_same() {
+        let mut store = Store::at_latest_level();
+        let mut counts = Vec::new();
+        for line in [
+            "PFADD k a; PFDEBUG TODENSE k",
+            "PFADD k b",
+            "PFADD j c; PFMERGE k j",
+            "COPY j k REPLACE",
+        ] {
+            store.apply_write(store.applied() + 1, 0, &Write::new(Mutation::parse(line), None));
+            let [first, second] = [(); 2].map(|()| {
+                let (count, budget) = (
+                    CountDistinct {
+                        keys: vec!["k".into()],
+                    },
+                    &mut Budget::unlimited(),
+                );
+                let reply = store
+                    .db(DbIndex::ZERO)
+                    .read_within(&count.into(), &User::ANONYMOUS, 0, budget);
+                (reply, budget.work_done())
+            });
+            assert_eq!(first, second);
+            counts.push(first.0);
+        }
+        assert_eq!(counts, [1, 2, 3, 1].map(Reply::Integer));
     }
 }

@@ -1,16 +1,22 @@
 //! Changes to the keys that hold collections.
 
+use bytes::Bytes;
+
 use super::key::Key;
 use super::stored::Stored;
-use super::{KeyspaceMut, Lifetime, Record};
+use super::{KeyspaceMut, Lifetime, Record, SHARE_FROM_BYTES};
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::types::Collection;
 use crate::kv::types::value::Value;
 
 impl KeyspaceMut<'_> {
-    /// Writes a value of any type, replacing the key's old value.
+    /// Writes a value of any type, replacing the key's old value. A long string is not copied, so it must not be a part
+    /// of a larger buffer.
     pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, revision: u64, lifetime: Lifetime) {
         match value {
+            Value::String(string) if string.len() >= SHARE_FROM_BYTES => {
+                self.put_string(key, &string, Bytes::clone, revision, lifetime);
+            }
             Value::String(string) => self.put(key, &string, revision, lifetime),
             Value::Rope(rope) => self.put_rope(key, rope, revision, lifetime),
             Value::Collection(collection) => {

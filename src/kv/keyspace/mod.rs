@@ -241,9 +241,22 @@ pub(super) struct KeyspaceMut<'a> {
 impl KeyspaceMut<'_> {
     /// Inserts or overwrites a key.
     pub(super) fn put(&mut self, key: &[u8], value: &Bytes, revision: u64, lifetime: Lifetime) {
+        self.put_string(key, value, compact, revision, lifetime);
+    }
+
+    /// `to_shared` returns a handle to the value that keeps nothing else alive.
+    #[inline]
+    fn put_string(
+        &mut self,
+        key: &[u8],
+        value: &Bytes,
+        to_shared: fn(&Bytes) -> Bytes,
+        revision: u64,
+        lifetime: Lifetime,
+    ) {
         let key = Key::new(key);
         let is_long = |len| len >= SHARE_FROM_BYTES || self.journal.changes.has_copied_enough();
-        let shared = (value.len() > COPIED_MAX_BYTES && is_long(value.len())).then(|| compact(value));
+        let shared = (value.len() > COPIED_MAX_BYTES && is_long(value.len())).then(|| to_shared(value));
         let recorded = shared.as_ref().unwrap_or(value);
         self.journal.changes.set(key.clone(), recorded, shared.is_some());
         self.insert_string(key, value, shared, revision, lifetime);

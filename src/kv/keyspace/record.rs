@@ -1,12 +1,13 @@
 //! What is stored under a key, and the replies that are made from it.
 
 use std::num::NonZeroU64;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use triomphe::Arc;
 
-use super::hash_words;
 use super::stored::Stored;
+use super::{SHARE_FROM_BYTES, hash_words};
 use crate::base::defragment::{Defragmenter, Relocate};
 use crate::base::tree::Deadline;
 use crate::kv::reply::wrong_type;
@@ -87,6 +88,15 @@ impl Record {
     #[inline]
     pub(in crate::kv) fn string(&self) -> Option<Text<'_>> {
         self.value().text()
+    }
+
+    /// Where `PFCOUNT` keeps its result for a long string, which never changes in place. It is 0 until then, and no
+    /// part of the replicated state.
+    pub(in crate::kv) fn estimate(&self) -> Option<&AtomicU64> {
+        match self.value() {
+            Stored::Long(string, _) if string.len() >= SHARE_FROM_BYTES => Some(&string.estimate),
+            _ => None,
+        }
     }
 
     /// The bytes that reading the whole value has to copy: the length of a rope, and otherwise 0.

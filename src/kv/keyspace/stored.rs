@@ -3,6 +3,9 @@
 //! They exist to save memory, and none is visible in a reply, a size or a digest. Only a rope is part of the replicated
 //! state.
 
+use std::ops::Deref;
+use std::sync::atomic::AtomicU64;
+
 use bytes::Bytes;
 use triomphe::Arc;
 
@@ -29,9 +32,24 @@ pub(super) enum Stored {
     Short(Arc<[u8]>),
     Medium(DigestedBytes),
     /// Shared with the feed history, or of a length that leaves its block no space for a header. With its digest.
-    Long(Arc<Bytes>, u64),
+    Long(Arc<LongString>, u64),
     Rope(Arc<Rope>),
     Collection(Collection),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LongString {
+    bytes: Bytes,
+    /// See [`Record::estimate`](super::Record::estimate). It fills the allocator's block, and so takes no memory.
+    pub(super) estimate: AtomicU64,
+}
+
+impl Deref for LongString {
+    type Target = Bytes;
+
+    fn deref(&self) -> &Bytes {
+        &self.bytes
+    }
 }
 
 impl Stored {
@@ -46,8 +64,9 @@ impl Stored {
         } else if shared.is_none() && takes_one_block(string.len()) {
             Stored::Medium(Arc::from_header_and_slice(digest, string))
         } else {
-            let string = shared.unwrap_or_else(|| Bytes::copy_from_slice(string));
-            Stored::Long(Arc::new(string), digest)
+            let bytes = shared.unwrap_or_else(|| Bytes::copy_from_slice(string));
+            let estimate = AtomicU64::default();
+            Stored::Long(Arc::new(LongString { bytes, estimate }), digest)
         }
     }
 
@@ -69,7 +88,7 @@ impl Stored {
             }
             Stored::Long(old, old_digest) if string.len() < SHARE_FROM_BYTES && old.len() == string.len() => {
                 *old_digest = digest;
-                Arc::get_mut(old).is_some_and(|old| overwrite_bytes(old, string))
+                Arc::get_mut(old).is_some_and(|old| overwrite_bytes(&mut old.bytes, string))
             }
             _ => false,
         }
@@ -82,7 +101,7 @@ impl Stored {
             Stored::Inline(length, bytes) => bytes.get(..usize::from(*length)).map(Flat::Short),
             Stored::Short(string) => Some(Flat::Short(string)),
             Stored::Medium(string) => Some(Flat::Medium(string)),
-            Stored::Long(string, _) => Some(Flat::Long(string)),
+            Stored::Long(string, _) => Some(Flat::Long(&string.bytes)),
             Stored::Rope(_) | Stored::Collection(_) => None,
         }
     }
@@ -204,7 +223,7 @@ impl Relocate for Stored {
                 }
             }
             Stored::Long(string, _) => {
-                if let Some(string) = pass.visit(string)
+                if let Some(LongString { bytes: string, .. }) = pass.visit(string)
                     && string.is_unique()
                     && pass.wants(string.as_ptr().addr(), string.len())
                 {

@@ -223,6 +223,15 @@ impl DbMut<'_> {
         self.keys().put(key, value, revision, lifetime);
     }
 
+    /// The same for a string that was built for this key, which saves a copy.
+    pub(in crate::kv) fn put_built(&mut self, key: &[u8], string: Vec<u8>, lifetime: Lifetime) {
+        let (revision, string) = (
+            self.store.applied,
+            Value::String(string.into_boxed_slice().into()),
+        );
+        self.keys().put_value(key, string, revision, lifetime);
+    }
+
     /// The same for a value of any type.
     pub(in crate::kv) fn put_value(&mut self, key: &[u8], value: Value, lifetime: Lifetime) {
         let revision = self.store.applied;
@@ -266,7 +275,7 @@ impl DbMut<'_> {
                     part.copy_from_slice(data);
                 }
             }
-            self.put(key, &whole.into(), kept.unwrap_or_default());
+            self.put_built(key, whole, kept.unwrap_or_default());
         }
         length
     }

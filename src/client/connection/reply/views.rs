@@ -11,6 +11,7 @@ use super::writer::Writer;
 use crate::client::commands::{BackupKind, ScanStep, ViewRead};
 use crate::client::connection::state::{Context, WRITE_BYTES};
 use crate::client::protocol::reply::Encoding;
+use crate::client::protocol::resp;
 use crate::client::scan::range::{RangeEncoder, random_key};
 use crate::client::scan::{self, Cursor};
 use crate::kv::{Read, Reply, Shard};
@@ -85,23 +86,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         encoding: Encoding,
         mut encoder: RangeEncoder,
     ) -> io::Result<()> {
+        let mut body = BytesMut::with_capacity(1 << 10);
         // Many short scans may follow one another.
-        yield_now().await;
-        let mut body = BytesMut::new();
-        let mut count = encoder.first(encoding, &mut body);
+        let mut count = cx.quantum.run(|| encoder.first(encoding, &mut body)).await;
         if encoder.is_done() {
             encoding.put_list_head(count, cx.output.buffer());
             cx.output.buffer().extend_from_slice(&body);
             return self.flush_if_full(cx).await;
         }
         drop(body);
-        while let Some(more) = encoder.count() {
+        while let Some(more) = cx.quantum.run(|| encoder.count()).await {
             count += more;
-            yield_now().await;
         }
         encoding.put_list_head(count, cx.output.buffer());
         encoder.restart();
-        while let Some(encoded) = encoder.chunk(encoding, WRITE_BYTES, cx.output.buffer()) {
+        loop {
+            let chunk = || encoder.chunk(encoding, WRITE_BYTES, cx.output.buffer());
+            let Some(encoded) = cx.quantum.run(chunk).await else {
+                return Ok(());
+            };
             if let Some(value) = encoder.take_large_value() {
                 self.pinning.set_missing_elements(encoding, 0);
                 self.put_value(cx, encoding, &value).await?;
@@ -109,9 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
             count = count.saturating_sub(encoded);
             self.pinning.set_missing_elements(encoding, count);
             self.flush_if_full(cx).await?;
-            yield_now().await;
         }
-        Ok(())
     }
 
     pub(super) async fn put_large_read(
@@ -122,6 +123,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Writer<'_, S> {
         read: Read,
     ) -> io::Result<()> {
         let view_pin = self.pin_view(cx, &view);
+        // The line protocol escapes whole characters, which can span blocks.
+        if let Some((len, blocks)) = view.rope_parts(&read).filter(|_| encoding != Encoding::Line) {
+            resp::head(b'$', len as u64, cx.output.buffer());
+            for block in blocks {
+                self.flush_if_full(cx).await?;
+                cx.output.buffer().extend_from_slice(block);
+            }
+            cx.output.buffer().extend_from_slice(b"\r\n");
+            return self.flush_if_full(cx).await;
+        }
         let (encoded, _share) = large_read::run(cx.service, view, read, encoding).await?;
         drop(view_pin);
         let _pin = self.pinning.pin_value(&encoded);

@@ -52,7 +52,7 @@ fn route(
         Action::Retryable(id, write) => route_write(cx, id, *write),
         Action::Block(command) => (Continuation::Block, block_task(cx, command)),
         Action::Operate(task) => (Continuation::Write, task),
-        Action::Read(read) => match read.as_op::<kv::Slice>() {
+        Action::Read(read) => match read.as_op::<kv::Slice>().filter(|slice| !slice.is_short()) {
             Some(kv::Slice { key, start, end }) => {
                 let whole = Get { key: key.clone() }.into();
                 (Continuation::Slice(*start, *end), read_task(cx, whole, mode))

@@ -277,3 +277,27 @@ async fn a_pipeline_that_exceeds_the_free_memory_gets_its_first_replies_and_an_e
         assert_eq!(last.contains("limits.max_resident_memory"), !is_complete);
     }
 }
+
+#[tokio::test]
+async fn a_string_that_was_written_in_parts_is_read_whole_and_in_ranges() {
+    let fake = Fake::start(Options::default(), Duration::ZERO);
+    let value: String = (0..150_000).map(|n| format!("{n}€")).collect();
+    let (first, rest) = value.split_at(1);
+    let append = format!("*3\r\n$6\r\nAPPEND\r\n$1\r\nk\r\n${}\r\n{rest}\r\n", rest.len());
+    fake.talk(format!("SET k {first}\n{append}")).await;
+    let end = value.len();
+    for (arguments, part) in [
+        ("GET k", &value[..]),
+        ("GETRANGE k 4 -4", &value[4..end - 3]),
+        ("GETRANGE k 4 7", &value[4..8]),
+        ("GETRANGE k -3 -1", &value[end - 3..]),
+        ("GETRANGE none 0 7", ""),
+    ] {
+        let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
+        let parts = Vec::from_iter(arguments.split(' ').map(bulk));
+        let output = fake
+            .talk(format!("*{}\r\n{}{arguments}\n", parts.len(), parts.concat()))
+            .await;
+        assert!(output == format!("{}+{part}\r\n", bulk(part)), "{arguments}");
+    }
+}

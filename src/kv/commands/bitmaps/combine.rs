@@ -146,13 +146,13 @@ impl WriteOp for CombineBits {
             budget.check_memory(db.read(), to, len)?;
             budget.store(len)?;
         }
-        let result = Bytes::from(self.operator.apply(&sources, len));
+        let result = self.operator.apply(&sources, len);
         // Reports the expiry of the old value, if it is due.
         db.get_for_write(to);
         if result.is_empty() {
             db.delete(to);
         } else {
-            db.put(to, &result, Lifetime::default());
+            db.put_built(to, result, Lifetime::default());
             db.merge_last_change();
             db.notify(EventClass::String, "set", to);
         }

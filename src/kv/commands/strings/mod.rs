@@ -11,7 +11,7 @@ use crate::kv::commands::generic::expiry::{ExpiryOption, expiry_unit, new_expiry
 use crate::kv::commands::leases::lease_id;
 use crate::kv::keyspace::copy_or_nil;
 use crate::kv::legacy::rules;
-use crate::kv::{Condition, Get, Set, SetAnswer, SetExpiry};
+use crate::kv::{COPIED_MAX_BYTES, Condition, Get, Set, SetAnswer, SetExpiry, View};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const STRINGS: &'static [Self] = &[
@@ -156,10 +156,36 @@ fn get_range<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     read(Slice { key, start, end })
 }
 
+impl Slice {
+    /// Whether the part is so short, whatever the string, that it is copied and keeps no long value alive.
+    pub(crate) fn is_short(&self) -> bool {
+        (self.start < 0) == (self.end < 0) && self.end.abs_diff(self.start) < COPIED_MAX_BYTES as u64
+    }
+}
+
+impl View {
+    /// The blocks of a rope that a `GET` or `GETRANGE` returns, and their total length. `None` for any other read or
+    /// value.
+    pub(crate) fn rope_parts(&self, read: &Read) -> Option<(usize, impl Iterator<Item = &[u8]> + use<'_>)> {
+        let (key, start, end) = match (read, read.as_op::<Slice>()) {
+            (Read::Get(Get { key }), _) => (key, 0, -1),
+            (_, Some(Slice { key, start, end })) => (key, *start, *end),
+            _ => return None,
+        };
+        let rope = self.get(key)?.string().filter(|string| string.flat().is_none())?;
+        let range = slice_range(rope.len(), start, end);
+        Some((range.len(), rope.parts(range)))
+    }
+}
+
 impl ReadOp for Slice {
     fn run(&self, db: Db<'_>, budget: &mut Budget, _: Caller<'_>) -> Result<Reply, Error> {
         let part = string_of(db.get(&self.key)).and_then(|string| match string {
             None => Ok(Bytes::new()),
+            Some(Text::Flat(string)) if self.is_short() => {
+                let part = string.get(slice_range(string.len(), self.start, self.end));
+                Ok(Bytes::copy_from_slice(part.unwrap_or_default()))
+            }
             Some(Text::Flat(string)) => Ok(slice(string.to_bytes(), self.start, self.end)),
             Some(Text::Rope(rope)) => {
                 let range = slice_range(rope.len(), self.start, self.end);

@@ -12,12 +12,23 @@ const GROUP_LEN: usize = 4;
 pub(super) const BYTES: usize = REGISTERS / GROUP_LEN * size_of::<Group>();
 
 fn unpack([low, middle, high]: Group) -> [u8; GROUP_LEN] {
-    let bits = u32::from_le_bytes([low, middle, high, 0]);
-    std::array::from_fn(|at| ((bits >> (at * REGISTER_BITS)) & MASK) as u8)
+    spread(u32::from_le_bytes([low, middle, high, 0]))
 }
 
-fn pack(values: [u8; GROUP_LEN]) -> Group {
-    let bits = (values.iter().rev()).fold(0, |bits, value| (bits << REGISTER_BITS) | u32::from(*value));
+/// Gives each register of a group a byte.
+fn spread(bits: u32) -> [u8; GROUP_LEN] {
+    let place = |at: u32| (bits << (2 * at)) & (MASK << (8 * at));
+    (place(0) | place(1) | place(2) | place(3)).to_le_bytes()
+}
+
+/// The inverse of [`spread`].
+fn gather(values: [u8; GROUP_LEN]) -> u32 {
+    let bytes = u32::from_le_bytes(values);
+    let place = |at: u32| (bytes & (MASK << (8 * at))) >> (2 * at);
+    place(0) | place(1) | place(2) | place(3)
+}
+
+fn to_group(bits: u32) -> Group {
     let [low, middle, high, _] = bits.to_le_bytes();
     [low, middle, high]
 }
@@ -38,28 +49,43 @@ pub(super) fn set(body: &mut [u8], index: usize, value: u8) {
         if let Some(register) = values.get_mut(index % GROUP_LEN) {
             *register = value;
         }
-        *group = pack(values);
+        *group = to_group(gather(values));
     }
 }
 
+/// The registers that are converted at once, in a loop that the compiler can vectorize.
+const BLOCK_LEN: usize = 256;
+const BLOCK_BYTES: usize = BLOCK_LEN / GROUP_LEN * size_of::<Group>();
+
 pub(super) fn merge_into(body: &[u8], registers: &mut [u8]) {
-    for (group, registers) in body
-        .as_chunks()
-        .0
-        .iter()
-        .zip(registers.as_chunks_mut::<GROUP_LEN>().0)
-    {
-        for (register, value) in registers.iter_mut().zip(unpack(*group)) {
-            *register = value.max(*register);
+    let blocks = body.as_chunks::<BLOCK_BYTES>().0.iter();
+    for (block, registers) in blocks.zip(registers.as_chunks_mut::<BLOCK_LEN>().0) {
+        let (mut groups, mut values) = (
+            [0; BLOCK_LEN / GROUP_LEN],
+            [[0; GROUP_LEN]; BLOCK_LEN / GROUP_LEN],
+        );
+        for (bits, [low, middle, high]) in groups.iter_mut().zip(block.as_chunks().0) {
+            *bits = u32::from(u16::from_le_bytes([*low, *middle])) | (u32::from(*high) << 16);
+        }
+        for (values, bits) in values.iter_mut().zip(groups) {
+            *values = spread(bits);
+        }
+        for (register, value) in registers.iter_mut().zip(values.as_flattened()) {
+            *register = (*value).max(*register);
         }
     }
 }
 
-pub(super) fn encode(registers: &[u8]) -> Vec<u8> {
-    registers
-        .as_chunks()
-        .0
-        .iter()
-        .flat_map(|values| pack(*values))
-        .collect()
+/// Appends the registers to `out`.
+pub(super) fn encode(registers: &[u8], out: &mut Vec<u8>) {
+    for registers in registers.as_chunks::<BLOCK_LEN>().0 {
+        let (mut groups, mut block) = ([0; BLOCK_LEN / GROUP_LEN], [[0; 3]; BLOCK_LEN / GROUP_LEN]);
+        for (bits, values) in groups.iter_mut().zip(registers.as_chunks().0) {
+            *bits = gather(*values);
+        }
+        for (group, bits) in block.iter_mut().zip(groups) {
+            *group = to_group(bits);
+        }
+        out.extend_from_slice(block.as_flattened());
+    }
 }

@@ -38,16 +38,31 @@ fn murmur_64a(bytes: &[u8]) -> u64 {
     mix(mix(hash).wrapping_mul(FACTOR))
 }
 
+/// The number of registers that have each value.
+pub(super) type Histogram = [u32; 64];
+
 /// The number of distinct elements that [`REGISTERS`] values suggest.
 pub(in crate::kv) fn estimate(registers: &[u8]) -> u64 {
-    const ALPHA: f64 = std::f64::consts::LOG2_E / 2.0;
-    let mut histogram = [0_u32; RANK_BITS + 2];
-    for value in registers {
-        if let Some(count) = histogram.get_mut(usize::from(*value)) {
-            *count += 1;
+    // Neighbours often have the same value, and each would wait for the other's increment.
+    let mut parts: [Histogram; 4] = [[0; 64]; 4];
+    for values in registers.as_chunks::<4>().0 {
+        for (part, value) in parts.iter_mut().zip(values) {
+            if let Some(count) = part.get_mut(usize::from(value % 64)) {
+                *count += 1;
+            }
         }
     }
-    let ([empty, others @ .., full], all) = (histogram.map(f64::from), REGISTERS as f64);
+    from_histogram(&std::array::from_fn(|value| {
+        parts.iter().filter_map(|part| part.get(value)).sum()
+    }))
+}
+
+/// Ignores the values that no hash can produce.
+pub(super) fn from_histogram(histogram: &Histogram) -> u64 {
+    const ALPHA: f64 = std::f64::consts::LOG2_E / 2.0;
+    let counts: [f64; RANK_BITS + 2] =
+        std::array::from_fn(|value| histogram.get(value).copied().unwrap_or(0).into());
+    let ([empty, others @ .., full], all) = (counts, REGISTERS as f64);
     let sum = (others.iter().rev()).fold(all * tau((all - full) / all), |sum, count| (sum + count) * 0.5);
     (ALPHA * all * all / (sum + all * sigma(empty / all))).round() as u64
 }

@@ -7,8 +7,6 @@ mod dense;
 mod estimate;
 mod sparse;
 
-use std::collections::BTreeMap;
-
 pub(in crate::kv) use estimate::{estimate, register_of};
 
 pub(in crate::kv) const REGISTERS: usize = 1 << 14;
@@ -75,23 +73,40 @@ impl<'a> HyperLogLog<'a> {
         registers
     }
 
+    pub(in crate::kv) fn estimate(self) -> u64 {
+        match self {
+            HyperLogLog::Dense(_) => estimate(&self.registers()),
+            HyperLogLog::Sparse(body) => estimate::from_histogram(&sparse::histogram(body)),
+        }
+    }
+
     /// Returns the string that also counts these elements, or `None` if they raise no register.
     pub(in crate::kv) fn add(self, elements: impl Iterator<Item = impl AsRef<[u8]>>) -> Option<Vec<u8>> {
-        let mut raised = BTreeMap::new();
-        for (index, value) in elements.map(|element| register_of(element.as_ref())) {
-            let known = raised.entry(index).or_insert(0);
-            *known = value.max(*known);
-        }
+        let mut registers = elements.map(|element| register_of(element.as_ref()));
         match self {
             HyperLogLog::Dense(body) => {
-                raised.retain(|index, value| *value > dense::get(body, *index));
-                let mut body = (!raised.is_empty()).then(|| body.to_vec())?;
-                raised
-                    .into_iter()
-                    .for_each(|(index, value)| dense::set(&mut body, index, value));
-                Some(with_header(DENSE, &body))
+                let first = registers.find(|(index, value)| *value > dense::get(body, *index))?;
+                let mut string = header(DENSE, body.len());
+                string.extend_from_slice(body);
+                let body = string.get_mut(HEADER_BYTES..).unwrap_or_default();
+                for (index, value) in std::iter::once(first).chain(registers) {
+                    if value > dense::get(body, index) {
+                        dense::set(body, index, value);
+                    }
+                }
+                Some(string)
             }
-            HyperLogLog::Sparse(body) => sparse::raise(body, raised).map(|runs| from_runs(&runs)),
+            HyperLogLog::Sparse(body) => {
+                let raised = highest(registers);
+                let mut out = sparse::Encoder::new(header(SPARSE, body.len() + 3 * raised.len()));
+                sparse::raise(body, &raised, &mut out).then(|| {
+                    sparse_string(out).unwrap_or_else(|| {
+                        let mut registers = self.registers();
+                        raise_all(&mut registers, raised.into_iter());
+                        encode(&registers, false)
+                    })
+                })
+            }
         }
     }
 
@@ -104,34 +119,63 @@ impl<'a> HyperLogLog<'a> {
     }
 }
 
-/// Encodes [`REGISTERS`] values. The string is sparse if that is allowed and short enough.
-pub(in crate::kv) fn encode(registers: &[u8], may_be_sparse: bool) -> Vec<u8> {
-    if !may_be_sparse {
-        return with_header(DENSE, &dense::encode(registers));
+/// The highest value for each index that occurs, in order.
+fn highest(mut registers: impl Iterator<Item = (usize, u8)>) -> Vec<(usize, u8)> {
+    /// Sorting this many takes as long as a pass over all registers.
+    const SORTED_MAX: usize = 512;
+    let mut few = Vec::from_iter(registers.by_ref().take(SORTED_MAX));
+    if few.len() < SORTED_MAX {
+        few.sort_unstable_by_key(|(index, value)| (*index, std::cmp::Reverse(*value)));
+        few.dedup_by_key(|(index, _)| *index);
+        return few;
     }
-    let runs = registers.chunk_by(|a, b| a == b);
-    from_runs(
-        &runs
-            .filter_map(|run| Some((*run.first()?, run.len())))
-            .collect::<Vec<_>>(),
-    )
+    let mut all = vec![0; REGISTERS];
+    raise_all(&mut all, few.into_iter().chain(registers));
+    all.into_iter()
+        .enumerate()
+        .filter(|(_, value)| *value > 0)
+        .collect()
 }
 
-fn from_runs(runs: &[sparse::Run]) -> Vec<u8> {
-    match sparse::encode(runs).filter(|body| HEADER_BYTES + body.len() <= SPARSE_MAX_BYTES) {
-        Some(body) => with_header(SPARSE, &body),
-        None => {
-            let registers = runs
-                .iter()
-                .flat_map(|&(value, len)| std::iter::repeat_n(value, len));
-            encode(&registers.collect::<Vec<_>>(), false)
+fn raise_all(registers: &mut [u8], raised: impl Iterator<Item = (usize, u8)>) {
+    for (index, value) in raised {
+        if let Some(register) = registers.get_mut(index) {
+            *register = value.max(*register);
         }
     }
 }
 
-fn with_header(encoding: u8, body: &[u8]) -> Vec<u8> {
+/// Encodes [`REGISTERS`] values. The string is sparse if that is allowed and short enough.
+pub(in crate::kv) fn encode(registers: &[u8], may_be_sparse: bool) -> Vec<u8> {
+    let sparse = || {
+        let mut out = sparse::Encoder::new(header(SPARSE, SPARSE_MAX_BYTES));
+        for values in registers.chunks(8) {
+            match values == [0; 8] {
+                true => out.push((0, values.len())),
+                false => values.iter().for_each(|value| out.push((*value, 1))),
+            }
+        }
+        sparse_string(out)
+    };
+    may_be_sparse.then(sparse).flatten().unwrap_or_else(|| {
+        let mut string = header(DENSE, dense::BYTES);
+        dense::encode(registers, &mut string);
+        string
+    })
+}
+
+/// Returns `None` if the registers need the dense encoding.
+fn sparse_string(encoder: sparse::Encoder) -> Option<Vec<u8>> {
+    encoder.finish().filter(|string| string.len() <= SPARSE_MAX_BYTES)
+}
+
+/// The start of a string, with capacity for its body.
+fn header(encoding: u8, body_bytes: usize) -> Vec<u8> {
     const STALE_ESTIMATE: [u8; 8] = (1_u64 << 63).to_le_bytes();
-    [b"HYLL".as_slice(), &[encoding, 0, 0, 0], &STALE_ESTIMATE, body].concat()
+    let mut string = Vec::with_capacity(HEADER_BYTES + body_bytes);
+    string.extend([b'H', b'Y', b'L', b'L', encoding, 0, 0, 0]);
+    string.extend(STALE_ESTIMATE);
+    string
 }
 
 /// The number of elements that [`self_test`] counts.
@@ -147,12 +191,10 @@ pub(in crate::kv) fn self_test() -> bool {
         .take_while(|count| *count <= SELF_TEST_ELEMENTS)
         .all(|count| {
             let elements = (std::mem::replace(&mut added, count)..count).map(u64::to_le_bytes);
-            for (index, value) in elements.clone().map(|element| register_of(&element)) {
-                expected
-                    .get_mut(index)
-                    .into_iter()
-                    .for_each(|old| *old = value.max(*old));
-            }
+            raise_all(
+                &mut expected,
+                elements.clone().map(|element| register_of(&element)),
+            );
             let holds = strings.iter_mut().all(|string| {
                 let next = HyperLogLog::parse(string)
                     .ok()
@@ -182,6 +224,51 @@ mod tests {
             b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80`\xf3\x80P\xb1\x84K\xfb\x80BZ"
         );
         assert_eq!(HyperLogLog::parse(&string).unwrap().add(["b"].iter()), None);
+    }
+
+    /// Splits some runs into more opcodes than they need, as Redis may.
+    fn wasteful(registers: &[u8], rng: &mut Rng) -> Vec<u8> {
+        let mut string = header(SPARSE, 0);
+        for mut run in registers.chunk_by(|a, b| a == b) {
+            while let [value, ..] = *run {
+                let most = run.len().min(if value == 0 { REGISTERS } else { 4 });
+                let len = if rng.below(40) == 0 { 1 } else { most };
+                match value {
+                    0 if len > 64 || rng.below(60) == 0 => string.extend((0x3fff + len as u16).to_be_bytes()),
+                    0 => string.push(len as u8 - 1),
+                    _ => string.push(0x80 | ((value - 1) << 2) | (len as u8 - 1)),
+                }
+                run = &run[len..];
+            }
+        }
+        string
+    }
+
+    #[test]
+    fn adding_to_any_sparse_string_equals_encoding_its_raised_registers() {
+        let mut rng = Rng::new(1);
+        for round in 0..120_u64 {
+            let mut registers = vec![0; REGISTERS];
+            for _ in 0..round * 15 {
+                let at = rng.below(REGISTERS as u64 - 9) as usize;
+                let len = if rng.below(30) == 0 { 1 + rng.below(9) } else { 1 };
+                registers[at..][..len as usize].fill(1 + rng.below(3) as u8);
+            }
+            let string = wasteful(&registers, &mut rng);
+            let (old, before) = (HyperLogLog::parse(&string).unwrap(), registers.clone());
+            assert_eq!(
+                (old.registers(), old.estimate()),
+                (before.clone(), estimate(&before))
+            );
+            let count = [1, 1, 20, 600][round as usize % 4];
+            let elements = Vec::from_iter((0..count).map(|_| rng.next_u64().to_le_bytes()));
+            raise_all(
+                &mut registers,
+                elements.iter().map(|element| register_of(element)),
+            );
+            let expected = (registers != before).then(|| encode(&registers, true));
+            assert_eq!(old.add(elements.iter()), expected, "round {round}");
+        }
     }
 
     #[test]
