@@ -61,4 +61,9 @@ impl ProcessStats {
     pub(crate) fn read() -> ProcessStats {
         system::process_stats()
     }
+
+    /// Has only the CPU times, and takes one system call.
+    pub(crate) fn read_cpu() -> ProcessStats {
+        posix::cpu_times()
+    }
 }

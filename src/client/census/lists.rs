@@ -1,5 +1,6 @@
 //! PUBSUB and CLIENT LIST over all members.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Poll, ready};
 
@@ -103,14 +104,31 @@ pub(crate) async fn clients(
     if filter.matches_nothing {
         return Ok(Vec::new());
     }
-    let mut lines = BTreeMap::new();
+    let (mut lines, mut found) = (BTreeMap::new(), 0);
+    for client in filter
+        .ids
+        .iter()
+        .flatten()
+        .filter_map(|id| service.clients.get(*id))
+    {
+        found += 1;
+        lines.extend(
+            quantum
+                .run(|| filter.matches(&client).then(|| (client.id, client.line())))
+                .await,
+        );
+    }
+    // An ID names one client, so no other member has these.
+    if filter.ids.as_ref().is_some_and(|ids| ids.len() == found) {
+        return Ok(lines.into_values().collect());
+    }
     let add = |line: &Bytes| {
-        let line = String::from_utf8_lossy(line).into_owned();
+        let line = str::from_utf8(line).map_or_else(|_| String::from_utf8_lossy(line), Cow::Borrowed);
         let id = line
             .strip_prefix("id=")
             .and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
         if let Some(id) = id.filter(|id| filter.ids.as_ref().is_none_or(|ids| ids.contains(id))) {
-            lines.insert(id, line);
+            lines.insert(id, line.into_owned());
         }
         Poll::Ready(())
     };

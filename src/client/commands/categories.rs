@@ -46,7 +46,9 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 
 /// The categories that a command or subcommand belongs to.
 pub(crate) fn categories(entry: Entry) -> impl Iterator<Item = &'static str> {
-    names().filter(move |name| is_in(entry, name))
+    let has =
+        move |(name, includes): &&(&str, Includes)| exception(entry, name).unwrap_or_else(|| includes(entry));
+    CATEGORIES.iter().filter(has).map(|(name, _)| *name)
 }
 
 pub(crate) fn is_in(entry: Entry, category: &str) -> bool {
@@ -99,11 +101,11 @@ pub(super) fn list(name: Option<&str>) -> Result<Reply, Error> {
     let Some(name) = name else {
         return Ok(strings(names()));
     };
-    if names().all(|known| known != name) {
+    let Some((_, includes)) = CATEGORIES.iter().find(|(known, _)| *known == name) else {
         return Err(err(format!("Unknown category '{name}'")));
-    }
+    };
     let members = specs()
         .flat_map(Entry::family)
-        .filter(|entry| is_in(*entry, name));
+        .filter(|entry| exception(*entry, name).unwrap_or_else(|| includes(*entry)));
     Ok(strings(members.map(Entry::name)))
 }

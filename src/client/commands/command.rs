@@ -6,22 +6,22 @@ use std::iter::once;
 use bytes::Bytes;
 
 use crate::base::glob::Glob;
-use crate::client::protocol::reply::{map, strings, value};
+use crate::client::protocol::reply::{Constant, Response, map, strings, value};
 use crate::kv::flag::*;
 use crate::kv::{Argv, Begin, Error, Find, Key, KeyRange, KeySpec, Reply};
 use crate::node::is_known_to_scripts;
 
-use super::categories::categories;
+use super::categories::{categories, is_in};
 use super::entry::Entry;
 use super::syntax::arguments;
-use super::{Args, CommandSpec, err, find, reply_with, spec, specs, subcommand};
+use super::{Action, Args, CommandSpec, err, find, reply_with, spec, specs, subcommand};
 
 pub(super) const SPEC: CommandSpec = spec("COMMAND", -1, CONNECTION | LOADING, &[])
     .syntax("[COUNT|LIST|INFO [name …]|DOCS [name …]|GETKEYS command …|GETKEYSANDFLAGS command …|HELP]")
     .summary("describes the commands in machine-readable form")
     .subcommands(SUBCOMMANDS)
     .otherwise(|args| match args.len() {
-        1 => infos(args, false).and_then(reply_with),
+        1 => infos(args, false).map(Action::Respond),
         _ => Err(args.unknown_subcommand()),
     });
 
@@ -32,15 +32,15 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     subcommand("LIST", -2)
         .syntax("[FILTERBY ACLCAT|PATTERN|MODULE filter]")
         .summary("lists the names of the commands and subcommands")
-        .parser(|args| list(args).and_then(reply_with)),
+        .parser(|args| list(args).map(Action::Respond)),
     subcommand("INFO", -2)
         .syntax("[name …]")
         .summary("returns the arity, flags and key positions of the given commands, or of all commands")
-        .parser(|args| infos(args, false).and_then(reply_with)),
+        .parser(|args| infos(args, false).map(Action::Respond)),
     subcommand("DOCS", -2)
         .syntax("[name …]")
         .summary("returns the documentation of the given commands, or of all commands")
-        .parser(|args| all_docs(args).and_then(reply_with)),
+        .parser(|args| all_docs(args).map(Action::Respond)),
     subcommand("GETKEYS", -3)
         .syntax("command …")
         .summary("returns the keys that a command accesses")
@@ -80,48 +80,54 @@ fn names<'a>(args: &'a Args<'_>) -> Result<impl Iterator<Item = &'a [u8]>, Error
 
 /// The reply to `COMMAND` or `COMMAND INFO` on a shard, which has the tips; `None` for any other request. Without
 /// shards, a client that followed them would only split requests that are atomic here.
-pub(crate) fn infos_with_tips(argv: &Argv) -> Option<Reply> {
+pub(crate) fn infos_with_tips(argv: &Argv) -> Option<Response> {
     let is_info = argv.is(0, "COMMAND") && (argv.len() == 1 || argv.is(1, "INFO"));
     let spec = find(argv.get(0).filter(|_| is_info)?)?;
     infos(&Args::new(spec, argv).ok()?, true).ok()
 }
 
-fn infos(args: &Args<'_>, has_tips: bool) -> Result<Reply, Error> {
-    let info = |entry| info(entry, has_tips);
-    if args.len() <= 2 {
-        return Ok(Reply::List(specs().map(Entry::command).map(info).collect()));
+fn infos(args: &Args<'_>, has_tips: bool) -> Result<Response, Error> {
+    fn all(has_tips: bool) -> Reply {
+        Reply::List(specs().map(|spec| info(Entry::command(spec), has_tips)).collect())
     }
-    let requested = |name| Entry::find(name).map_or(Reply::Nil, info);
-    Ok(Reply::List(names(args)?.map(requested).collect()))
+    static PLAIN: Constant = Constant::new(|| all(false));
+    static WITH_TIPS: Constant = Constant::new(|| all(true));
+    if args.len() <= 2 {
+        return Ok(Response::Constant(if has_tips { &WITH_TIPS } else { &PLAIN }));
+    }
+    let requested = |name| Entry::find(name).map_or(Reply::Nil, |entry| info(entry, has_tips));
+    Ok(Reply::List(names(args)?.map(requested).collect()).into())
 }
 
-fn all_docs(args: &Args<'_>) -> Result<Reply, Error> {
+fn all_docs(args: &Args<'_>) -> Result<Response, Error> {
+    static ALL: Constant = Constant::new(|| map(specs().map(docs)));
     Ok(match args.len() {
-        2 => map(specs().map(docs)),
-        _ => map(names(args)?.filter_map(find).map(docs)),
+        2 => Response::Constant(&ALL),
+        _ => map(names(args)?.filter_map(find).map(docs)).into(),
     })
 }
 
-fn list(args: &Args<'_>) -> Result<Reply, Error> {
-    let names = |is_listed: &dyn Fn(&Entry) -> bool| {
+fn list(args: &Args<'_>) -> Result<Response, Error> {
+    fn names(is_listed: &dyn Fn(&Entry) -> bool) -> Reply {
         let listed = specs().flat_map(Entry::family).filter(|entry| is_listed(entry));
         strings(listed.map(Entry::name))
-    };
+    }
+    static ALL: Constant = Constant::new(|| names(&|_| true));
     if args.len() == 2 {
-        return Ok(names(&|_| true));
+        return Ok(Response::Constant(&ALL));
     }
     if args.len() != 5 || !args.is(2, "FILTERBY") {
         return Err(err("syntax error"));
     }
     match args.bytes(3).to_ascii_uppercase().as_slice() {
-        b"MODULE" => Ok(names(&|_| false)),
+        b"MODULE" => Ok(names(&|_| false).into()),
         b"ACLCAT" => {
             let category = args.text(4).to_ascii_lowercase();
-            Ok(names(&|entry| categories(*entry).any(|own| own == category)))
+            Ok(names(&|entry| is_in(*entry, &category)).into())
         }
         b"PATTERN" => {
             let glob = Glob::new(&args.bytes(4).to_ascii_lowercase());
-            Ok(names(&|entry| glob.matches(entry.name().as_bytes())))
+            Ok(names(&|entry| glob.matches(entry.name().as_bytes())).into())
         }
         _ => Err(err("syntax error")),
     }
@@ -213,7 +219,7 @@ fn reported_flags(entry: Entry) -> Flags {
 }
 
 fn category_set(entry: Entry) -> Reply {
-    Reply::set(categories(entry).map(|name| text(format!("@{name}"))))
+    Reply::set(categories(entry).map(|name| text(["@", name].concat())))
 }
 
 fn flag_set(key: Key) -> Reply {

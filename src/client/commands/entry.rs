@@ -53,10 +53,12 @@ impl Entry {
 
     /// In lower case, as in `client|id`.
     pub(crate) fn name(self) -> String {
-        match self.sub {
-            Some(sub) => format!("{}|{}", self.spec.name, sub.name).to_ascii_lowercase(),
-            None => self.spec.name.to_ascii_lowercase(),
-        }
+        let mut name = match self.sub {
+            Some(sub) => [self.spec.name, "|", sub.name].concat(),
+            None => self.spec.name.into(),
+        };
+        name.make_ascii_lowercase();
+        name
     }
 
     pub(crate) fn flags(self) -> Flags {

@@ -2,6 +2,7 @@
 //! raftline never does is 0, because monitors fail without it.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::base::discard::pending_discards;
@@ -52,6 +53,9 @@ const NOT_BY_DEFAULT: [&str; 2] = ["commandstats", STAGES];
 /// Omitted even from `INFO all`, whose callers expect Redis's sections.
 const STAGES: &str = "stages";
 
+/// As in Redis, it is read only once.
+static MACHINE_BYTES: LazyLock<Option<u64>> = LazyLock::new(machine_memory_bytes);
+
 /// Renders the default sections, all of them, or those requested by lowercase name.
 pub(crate) fn info(requested: &[String], status: &Status, service: &Service, client: &Client) -> Vec<String> {
     if requested == [IDENTITY] {
@@ -93,6 +97,7 @@ pub(crate) fn info_while_loading() -> Vec<String> {
 }
 
 fn server(status: &Status, service: &Service, client: &Client) -> Vec<String> {
+    static EXECUTABLE: LazyLock<String> = LazyLock::new(|| shown(std::env::current_exe().ok().as_ref()));
     let mode = service.mode_name(client);
     let uptime = service.uptime().as_secs();
     vec![
@@ -110,7 +115,7 @@ fn server(status: &Status, service: &Service, client: &Client) -> Vec<String> {
         format!("uptime_in_seconds:{uptime}"),
         format!("uptime_in_days:{}", uptime / 86400),
         format!("server_time_usec:{}", service.node.unix_time().as_micros()),
-        format!("executable:{}", shown(std::env::current_exe().ok().as_ref())),
+        format!("executable:{}", *EXECUTABLE),
         format!("config_file:{}", shown(service.settings.file.get())),
     ]
 }
@@ -188,7 +193,7 @@ fn memory(status: &Status, service: &Service, db: DbIndex) -> Vec<String> {
     if let Some(memory) = Memory::of_this_process() {
         section.extend(resident(&memory, used, part_bytes(&resources, "gaps")));
     }
-    if let Some(bytes) = machine_memory_bytes() {
+    if let Some(bytes) = *MACHINE_BYTES {
         section.push(format!("total_system_memory:{bytes}"));
         section.push(format!("total_system_memory_human:{}", human(bytes)));
     }
@@ -294,7 +299,7 @@ fn persistence(status: &Status, service: &Service) -> Vec<String> {
 
 /// The CPU time of this process in seconds; empty if unavailable.
 fn cpu(_: &Status, _: &Service) -> Vec<String> {
-    let stats = ProcessStats::read();
+    let stats = ProcessStats::read_cpu();
     let (Some(user), Some(system)) = (stats.user_cpu, stats.system_cpu) else {
         return vec![];
     };

@@ -1,5 +1,7 @@
 //! Replies, and their encoding in each protocol.
 
+use std::sync::OnceLock;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::base::escape;
@@ -22,7 +24,50 @@ pub(crate) enum Response {
         line: Box<Reply>,
         resp: Box<Reply>,
     },
+    Constant(&'static Constant),
 }
+
+/// A long list that is the same for the life of the process, such as the reply to COMMAND. Its encodings take a tenth
+/// of its memory, so only those are kept.
+#[derive(Debug)]
+pub(crate) struct Constant {
+    build: fn() -> Reply,
+    /// In the order of [`Encoding`].
+    encoded: [OnceLock<Box<[u8]>>; 3],
+}
+
+impl Constant {
+    pub(crate) const fn new(build: fn() -> Reply) -> Constant {
+        let encoded = [const { OnceLock::new() }; 3];
+        Constant { build, encoded }
+    }
+
+    pub(crate) fn to_reply(&self) -> Reply {
+        (self.build)()
+    }
+
+    pub(crate) fn encoded(&self, encoding: Encoding) -> &[u8] {
+        let [line, resp2, resp3] = &self.encoded;
+        let encoded = match encoding {
+            Encoding::Line => line,
+            Encoding::Resp2 => resp2,
+            Encoding::Resp3 => resp3,
+        };
+        encoded.get_or_init(|| {
+            let mut out = BytesMut::new();
+            encoding.put(&self.to_reply(), &mut out);
+            Box::from(&*out)
+        })
+    }
+}
+
+impl PartialEq for Constant {
+    fn eq(&self, other: &Constant) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for Constant {}
 
 /// The protocol of a reply: that of its request, in the current RESP version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +170,20 @@ impl Encoding {
     pub(crate) fn put_response(self, response: &Response, out: &mut BytesMut) {
         match response {
             Response::Reply(reply) => self.put(reply, out),
+            Response::Page(lines) => self.put(&self.page(lines, "\r\n"), out),
+            Response::Lines(lines) => self.put(&self.page(lines, "\n"), out),
             other => self.put(&other.clone().into_reply(self), out),
+        }
+    }
+
+    fn page(self, lines: &[String], end: &str) -> Reply {
+        match self {
+            Encoding::Line => strings(lines),
+            Encoding::Resp2 | Encoding::Resp3 => {
+                let mut text = String::with_capacity(lines.iter().map(|line| line.len() + end.len()).sum());
+                text.extend(lines.iter().flat_map(|line| [line.as_str(), end]));
+                Reply::verbatim(b"txt", text.into())
+            }
         }
     }
 }
@@ -147,21 +205,11 @@ fn chunk_end(value: &[u8], from: usize) -> usize {
 impl Response {
     /// The equivalent reply. A page is a list of lines in the line protocol.
     pub(crate) fn into_reply(self, encoding: Encoding) -> Reply {
-        let page = |lines: Vec<String>, end| match encoding {
-            Encoding::Line => strings(lines),
-            _ => Reply::verbatim(
-                b"txt",
-                lines
-                    .into_iter()
-                    .map(|line| line + end)
-                    .collect::<String>()
-                    .into(),
-            ),
-        };
         match self {
             Response::Reply(reply) => reply,
-            Response::Page(lines) => page(lines, "\r\n"),
-            Response::Lines(lines) => page(lines, "\n"),
+            Response::Page(lines) => encoding.page(&lines, "\r\n"),
+            Response::Lines(lines) => encoding.page(&lines, "\n"),
+            Response::Constant(constant) => constant.to_reply(),
             Response::PerProtocol { line, .. } if encoding == Encoding::Line => *line,
             Response::PerProtocol { resp, .. } => *resp,
         }
@@ -171,7 +219,7 @@ impl Response {
     pub(crate) fn is_list(&self) -> bool {
         matches!(
             self,
-            Response::Reply(Reply::List(_)) | Response::PerProtocol { .. }
+            Response::Reply(Reply::List(_)) | Response::PerProtocol { .. } | Response::Constant(_)
         )
     }
 
@@ -197,6 +245,7 @@ impl Response {
             Response::Reply(reply) => reply.size(size_of::<Reply>(), Reply::text_bytes),
             Response::Page(lines) | Response::Lines(lines) => lines.iter().map(|line| 24 + line.len()).sum(),
             Response::PerProtocol { line, resp } => line.memory_bytes() + resp.memory_bytes(),
+            Response::Constant(_) => 0,
         };
         size_of::<Response>() + inner
     }

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::task::yield_now;
 
 use crate::base::glob::{Glob, Progress, Steps};
+use crate::base::rng::Rng;
 use crate::base::slot::key_slot;
 use crate::kv::{Reply, Scan, Text, View};
 use crate::node::HeldView;
@@ -152,21 +153,27 @@ pub(super) async fn nth_key(view: &View, mut range: Scan, skip: u64) -> Result<B
     }
 }
 
-/// Picks the key that `random` selects. The choice is uniform unless the view contains expired keys.
+/// Picks the key that `random` selects. The choice is uniform unless nearly all keys have expired.
 pub(crate) async fn random_key(view: &View, random: u64) -> Option<Bytes> {
-    let all = Scan::new(Bytes::new(), None);
-    let skip = random.checked_rem(view.selected_len() as u64)?;
-    match nth_key(view, all.clone(), skip).await {
+    const ATTEMPTS: usize = 100;
+    let (mut rng, mut last) = (Rng::new(random), &[][..]);
+    for _ in 0..ATTEMPTS {
+        match view.sample(&mut rng)? {
+            (key, false) => return Some(Bytes::copy_from_slice(key)),
+            (key, true) => last = key,
+        }
+    }
+    let last = Bytes::copy_from_slice(last);
+    match nth_key(view, Scan::new(last.clone(), None), 0).await {
         Ok(key) => Some(key),
-        // The length included expired keys. Retry among the live ones.
-        Err(live) => nth_key(view, all, skip.checked_rem(live)?).await.ok(),
+        Err(_) => nth_key(view, Scan::new(Bytes::new(), Some(last)), 0).await.ok(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Command, Condition, Moment, SetAnswer, SetExpiry, Store};
+    use crate::kv::{Command, Condition, Moment, Mutation, SetAnswer, SetExpiry, Store, Write};
 
     #[tokio::test]
     async fn every_number_draws_a_key_and_every_key_is_drawn() {
@@ -186,7 +193,7 @@ mod tests {
         }
         store.apply(1201, 1000, &Command::ExpireDue { limit: 0 });
         let (view, mut keys) = (store.view(), Vec::new());
-        for random in 0..1200 {
+        for random in 0..6000 {
             keys.push(random_key(&view, random).await.unwrap());
         }
         keys.sort();
@@ -196,5 +203,18 @@ mod tests {
             keys.iter()
                 .all(|key| std::str::from_utf8(key).unwrap().parse::<u64>().unwrap() % 3 == 0)
         );
+    }
+
+    #[tokio::test]
+    async fn the_only_key_that_has_not_expired_is_always_found() {
+        let mut store = Store::at_latest_level();
+        let expiring = Vec::from_iter((0..2000).map(|n| format!("SET {n} v PX 1"))).join("; ");
+        store.apply_write(1, 0, &Write::new(Mutation::parse(&expiring), None));
+        store.apply(2, 1000, &Command::ExpireDue { limit: 0 });
+        assert_eq!(random_key(&store.view(), 7).await, None);
+        store.apply_write(3, 1000, &Write::new(Mutation::parse("SET 15 v"), None));
+        for random in 0..20 {
+            assert_eq!(random_key(&store.view(), random).await.unwrap(), "15");
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::future::AbortHandle;
@@ -30,6 +30,8 @@ const LINKED_IDS: Range<u64> = 9_000_000_000_000_000..1 << 53;
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     clients: Mutex<Clients>,
+    /// The number of [`Blocked`] guards.
+    blocked: Arc<AtomicUsize>,
     /// The [`programs`] that have loaded the slots from this node.
     pub(crate) slot_loaders: SlotLoaders,
 }
@@ -217,11 +219,13 @@ impl Registry {
     }
 
     pub(crate) fn blocked(&self) -> usize {
-        lock(&self.clients)
-            .by_id
-            .values()
-            .filter(|client| client.details().is_blocked)
-            .count()
+        self.blocked.load(Ordering::Relaxed)
+    }
+
+    /// Counts a client as blocked until the guard is dropped.
+    pub(crate) fn count_blocked(&self) -> Blocked {
+        self.blocked.fetch_add(1, Ordering::Relaxed);
+        Blocked(Arc::clone(&self.blocked))
     }
 
     /// Makes the blocked clients check their permissions.
@@ -250,8 +254,16 @@ impl Registry {
     /// The matching clients, in order of ID.
     pub(crate) fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
         let clients = lock(&self.clients);
-        let matching = clients.by_id.values().filter(|client| filter.matches(client));
-        matching.cloned().collect()
+        let matches = |client: &&Arc<Client>| filter.matches(client);
+        match &filter.ids {
+            Some(ids) => ids
+                .iter()
+                .filter_map(|id| clients.by_id.get(id))
+                .filter(matches)
+                .cloned()
+                .collect(),
+            None => clients.by_id.values().filter(matches).cloned().collect(),
+        }
     }
 }
 
@@ -267,7 +279,7 @@ impl Filter {
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
             && is(&self.address, &client.address)
             && is(&self.local_address, &client.local_address)
-            && is(&self.user, &client.details().user)
+            && (self.user.is_none() || is(&self.user, &client.details().user))
             && self
                 .age_min_s
                 .is_none_or(|least| client.since.elapsed().as_secs() >= least)
@@ -336,7 +348,10 @@ impl Client {
     /// The client's line of CLIENT LIST. Clients expect all of Redis's fields, so those not tracked are constant.
     pub(crate) fn line(&self) -> String {
         let details = self.details();
-        let mut line = format!(
+        let mut line = String::with_capacity(384);
+        // Writing to a string cannot fail.
+        let _ = write!(
+            line,
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={}",
             self.id,
             self.address,
@@ -350,7 +365,6 @@ impl Client {
             details.topics.patterns,
             details.topics.shards,
         );
-        // Writing to a string cannot fail.
         let _ = write!(
             line,
             " multi={} watch={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={} rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem={} \
@@ -425,6 +439,16 @@ impl Details {
             (name, None) => name.to_ascii_lowercase(),
             (name, Some(subcommand)) => format!("{name}|{subcommand}").to_ascii_lowercase(),
         }
+    }
+}
+
+/// See [`Registry::count_blocked`].
+#[derive(Debug)]
+pub(crate) struct Blocked(Arc<AtomicUsize>);
+
+impl Drop for Blocked {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

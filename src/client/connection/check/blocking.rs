@@ -21,6 +21,7 @@ pub(super) fn begin_wait(cx: &mut Context<'_>, request: &Request) {
             cx.database.current(),
         )),
         is_cancelled: false,
+        _counted: cx.service.clients.count_blocked(),
     });
     if wait.is_some() {
         cx.wait_end = cx.pipeline.next_ticket() + 1;

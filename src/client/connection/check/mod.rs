@@ -45,9 +45,9 @@ pub(super) fn screen(
     if let Some(shard) = cx.service.node.shard() {
         slots::check(shard, action, command, &cx.session, &cx.service.node);
         if let Ok(Action::Respond(response)) = action
-            && let Some(reply) = commands::infos_with_tips(argv)
+            && let Some(with_tips) = commands::infos_with_tips(argv)
         {
-            *response = reply.into();
+            *response = with_tips;
         }
     }
     match action {

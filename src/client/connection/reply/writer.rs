@@ -79,6 +79,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Writer<'a, S> {
                 _pin = Some(self.pinning.pin_value(value));
                 self.put_value(cx, encoding, value).await?;
             }
+            Response::Constant(constant) => {
+                for chunk in constant.encoded(encoding).chunks(CHUNK_BYTES) {
+                    self.flush_if_full(cx).await?;
+                    cx.output.buffer().extend_from_slice(chunk);
+                }
+            }
             other => {
                 let codec = cx.input.codec();
                 codec.encode((encoding, other), cx.output.buffer())?;

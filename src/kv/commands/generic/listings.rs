@@ -21,7 +21,7 @@ const MATCH_BYTES: usize = 4;
 impl<A: Parsed> CommandSpec<A> {
     pub(in crate::kv::commands) const RANDOM_KEY: &'static [Self] = &[spec("RANDOMKEY", 1, READ, &[])
         .routed(Fanout::AllShards, Aggregation::Special)
-        .summary("returns a random key, or _ if there is none; takes time proportional to the number of keys")
+        .summary("returns a random key, or _ if there is none")
         .parser(|_| Ok(KeyListing::Random.into()))];
 
     pub(in crate::kv::commands) const KEY_LISTINGS: &'static [Self] = &[

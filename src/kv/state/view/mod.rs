@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::base::rng::Rng;
 use crate::base::tree::Tree;
 use crate::kv::keyspace::key::Key;
 use crate::kv::keyspace::notify::EventFilter;
@@ -204,6 +205,18 @@ impl View {
         self.records(scan).map(|(key, _)| key.as_slice())
     }
 
+    /// The record of a key that has not expired.
+    pub(in crate::kv) fn get(&self, key: &[u8]) -> Option<&Record> {
+        let record = self.selected.map.get(&Key::new(key));
+        record.filter(|record| !record.is_expired(self.time_ms))
+    }
+
+    /// Picks one of the stored keys, all alike. Also returns whether it has expired.
+    pub(crate) fn sample(&self, rng: &mut Rng) -> Option<(&[u8], bool)> {
+        let (key, record) = self.selected.map.sample(rng)?;
+        Some((key.as_slice(), record.is_expired(self.time_ms)))
+    }
+
     /// How many keys there are in all databases, expired ones that were not removed included.
     pub fn len(&self) -> usize {
         self.len
@@ -310,11 +323,6 @@ impl View {
 
     pub(crate) fn selected(&self) -> DbIndex {
         self.selected.index
-    }
-
-    /// The number of keys in the selected database, expired ones that were not removed included.
-    pub(crate) fn selected_len(&self) -> usize {
-        self.selected.map.len()
     }
 
     pub(in crate::kv) fn stream_node_entries(&self) -> Option<u8> {

@@ -169,6 +169,7 @@ impl Transaction {
     ) -> Result<Response, Error> {
         let bytes = match &action {
             // A list such as HELP's is much longer than its request.
+            Action::Respond(Response::Constant(list)) => bytes + Response::from(list.to_reply()).bytes(),
             Action::Respond(response) if response.is_list() => bytes + response.bytes(),
             Action::Invalid(invalid) => bytes + invalid.error.text.len(),
             _ => bytes,
