@@ -48,6 +48,9 @@ pub(crate) const ALLOWANCE_BYTES: usize = 16 << 10;
 /// A request or transaction above this size is large.
 pub(crate) const LARGE_BYTES: usize = 1 << 20;
 
+/// The encoded values of one `IMPORT KEYS`, which the connection's thread validates.
+pub(crate) const IMPORTED_MAX_BYTES: usize = 512 << 10;
+
 /// The limits on a connection's requests in flight. The last request may exceed the size limit.
 pub(crate) const PIPELINE_REQUESTS_MAX: usize = 1024;
 pub(crate) const PIPELINE_MAX_BYTES: usize = 4 << 20;

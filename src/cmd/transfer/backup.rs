@@ -163,25 +163,12 @@ impl Decoder<'_> {
                     ..Record::new(key, kind, Vec::new())
                 }));
             }
-            Content::Item(item @ Item::Counters(_)) => {
-                ensure!(
-                    self.counters.replace(item).is_none(),
-                    "a stream has two sets of counters"
-                );
+            Content::Element(element) => self.add(|chunker| chunker.add_element([element], None, 0))?,
+            Content::Field(name, value, expiry) => {
+                self.add(|chunker| chunker.add_element([name, value], expiry, 0))?
             }
-            Content::Item(Item::Pending(group, consumer, id, delivery)) => {
-                let owner = [group, consumer];
-                if self.owners.last() != Some(&owner) {
-                    self.owners.push(owner);
-                }
-                self.pending.push((id, self.owners.len() - 1, delivery));
-            }
-            Content::Item(item) => {
-                if let Item::Group(..) = item {
-                    self.add_waiting()?;
-                }
-                self.add(item)?;
-            }
+            Content::ScoredMember(member, score) => self.add(|chunker| chunker.add_scored(member, score))?,
+            Content::Item(item) => self.add_part(*item)?,
             Content::End => {
                 self.add_waiting()?;
                 let last = self.chunker.take().map(|chunker| chunker.record);
@@ -192,7 +179,35 @@ impl Decoder<'_> {
         Ok(())
     }
 
+    fn add_part(&mut self, item: Item<'static>) -> Result<()> {
+        match item {
+            Item::Counters(_) => {
+                ensure!(
+                    self.counters.replace(item).is_none(),
+                    "a stream has two sets of counters"
+                );
+            }
+            Item::Pending(group, consumer, id, delivery) => {
+                let owner = [group, consumer];
+                if self.owners.last() != Some(&owner) {
+                    self.owners.push(owner);
+                }
+                self.pending.push((id, self.owners.len() - 1, delivery));
+            }
+            item => {
+                if let Item::Group(..) = item {
+                    self.add_waiting()?;
+                }
+                self.add(|chunker| chunker.add(item))?;
+            }
+        }
+        Ok(())
+    }
+
     fn add_waiting(&mut self) -> Result<()> {
+        if self.counters.is_none() && self.pending.is_empty() {
+            return Ok(());
+        }
         self.pending.sort_unstable_by_key(|(id, ..)| *id);
         let owners = take(&mut self.owners);
         let pending = take(&mut self.pending)
@@ -210,11 +225,11 @@ impl Decoder<'_> {
             .take()
             .into_iter()
             .chain(pending)
-            .try_for_each(|item| self.add(item))
+            .try_for_each(|item| self.add(|chunker| chunker.add(item)))
     }
 
-    fn add(&mut self, item: Item<'_>) -> Result<()> {
-        let full = self.chunker.as_mut().context("an element has no key")?.add(item);
+    fn add(&mut self, add: impl FnOnce(&mut Chunker) -> Option<Record>) -> Result<()> {
+        let full = add(self.chunker.as_mut().context("an element has no key")?);
         self.emit(full)
     }
 

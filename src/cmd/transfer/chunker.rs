@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::record::{CHUNK_BYTES, Record, weight};
 use super::stream::Part;
-use crate::kv::{Item, format_double};
+use crate::kv::{Item, Score, format_double};
 
 /// Each method that adds content returns the previous chunk if that is full.
 pub(super) struct Chunker {
@@ -24,30 +24,33 @@ impl Chunker {
     pub(super) fn add(&mut self, item: Item<'_>) -> Option<Record> {
         match item {
             Item::String(element) | Item::ListElement(element) | Item::SetMember(element) => {
-                self.add_element(&[owned(element)], None, 0)
+                self.add_element([owned(element)], None, 0)
             }
-            Item::ScoredMember(member, score) => {
-                self.add_element(&[owned(member), format_double(score.get()).into()], None, 0)
-            }
+            Item::ScoredMember(member, score) => self.add_scored(owned(member), score),
             Item::Field(name, value, expiry) => {
-                self.add_element(&[owned(name), owned(value)], expiry.map(time), 0)
+                self.add_element([owned(name), owned(value)], expiry.map(time), 0)
             }
             _ => self.add_part(Part::new(item)?),
         }
     }
 
+    pub(super) fn add_scored(&mut self, member: Bytes, score: Score) -> Option<Record> {
+        self.add_element([member, format_double(score.get()).into()], None, 0)
+    }
+
     /// Adds an element, or a name with its value or score. `overhead` is added to its weight.
+    #[inline]
     pub(super) fn add_element(
         &mut self,
-        element: &[Bytes],
+        element: impl AsRef<[Bytes]> + IntoIterator<Item = Bytes>,
         expiry: Option<u64>,
         overhead: usize,
     ) -> Option<Record> {
-        let full = self.reserve(weight(element) + overhead);
-        self.record.items.extend_from_slice(element);
-        if let (Some(name), Some(time)) = (element.first(), expiry) {
+        let full = self.reserve(weight(element.as_ref()) + overhead);
+        if let (Some(name), Some(time)) = (element.as_ref().first(), expiry) {
             self.record.field_expiries.insert(name.clone(), time);
         }
+        self.record.items.extend(element);
         full
     }
 

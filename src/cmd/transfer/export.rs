@@ -272,6 +272,9 @@ fn to_file(source: &mut Source<'_>, format: Option<Format>, out: impl Write + Is
 fn write_lines(source: &mut Source<'_>, mut out: impl Write, counter: &ProgressBar) -> Result<usize> {
     let libraries = source.read_each(Source::read, &mut |record| {
         counter.inc(u64::from(!record.more));
+        if record.is_plain() {
+            return Ok(jsonl::write(&record, &mut out)?);
+        }
         let chunks = record.into_chunks();
         Ok(chunks
             .iter()

@@ -1,23 +1,21 @@
 //! Holds what `raftline undo` has chosen from a rebuilt state, and writes it to one cluster or shard.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
+use std::io::{BufWriter, Write};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use super::file::temporary;
-use super::jsonl::{self, Parsed};
 use super::loader::{Loader, Policy};
 use super::record::Record;
 use super::server::{Cluster, Server};
+use super::spool::{self, BUFFER_BYTES, CANNOT_USE};
 use super::{backup, tally};
 use crate::base::slot::SlotRange;
 use crate::cmd::remote::{Caller, Request, request};
 use crate::cmd::{progress, runtime};
 use crate::kv::{ValueType, View};
-
-const CANNOT_USE: &str = "cannot use a temporary file; check the free space in TMPDIR";
 
 /// Passes every key to `sink`.
 pub(in crate::cmd) fn read_state(state: &View, sink: &mut dyn FnMut(Record) -> Result<()>) -> Result<()> {
@@ -32,7 +30,7 @@ pub(in crate::cmd) struct Merge {
 }
 
 pub(in crate::cmd) struct Extract {
-    /// Whole keys as JSON Lines: strings and hashes, and then the other types. They are written in this order, so that
+    /// Whole keys: strings and hashes, and then the other types. They are written in this order, so that
     /// a worker finds the job of each ID that it pops.
     files: [BufWriter<File>; 2],
     keys: u64,
@@ -47,20 +45,10 @@ fn holds_jobs(record: &Record) -> bool {
     matches!(record.kind, ValueType::String | ValueType::Hash)
 }
 
-fn read(mut file: &File, mut sink: impl FnMut(Record) -> Result<()>) -> Result<()> {
-    file.rewind().context(CANNOT_USE)?;
-    for line in BufReader::new(file).split(b'\n') {
-        if let Parsed::Record(record) = jsonl::parse(&line.context(CANNOT_USE)?)? {
-            sink(record)?;
-        }
-    }
-    Ok(())
-}
-
 impl Extract {
     pub(in crate::cmd) fn new(marker: Option<String>) -> Result<Extract> {
         Ok(Extract {
-            files: [temporary()?, temporary()?].map(BufWriter::new),
+            files: [temporary()?, temporary()?].map(|file| BufWriter::with_capacity(BUFFER_BYTES, file)),
             keys: 0,
             marker,
             merges: Vec::new(),
@@ -71,7 +59,7 @@ impl Extract {
     pub(in crate::cmd) fn add(&mut self, chunk: &Record) -> Result<()> {
         self.keys += u64::from(!chunk.more);
         let [first, second] = &mut self.files;
-        jsonl::write(chunk, if holds_jobs(chunk) { first } else { second }).context(CANNOT_USE)
+        spool::write(chunk, if holds_jobs(chunk) { first } else { second })
     }
 
     /// Must follow the last [`Extract::add`].
@@ -87,7 +75,7 @@ impl Extract {
     pub(in crate::cmd) fn records(&self) -> Result<Vec<Record>> {
         let mut records = Vec::new();
         for file in &self.files {
-            read(file.get_ref(), |record| {
+            spool::read(file.get_ref(), &mut |record| {
                 records.push(record);
                 Ok(())
             })?;
@@ -103,7 +91,7 @@ impl Extract {
         }
         let bar = progress::bar(if dry_run { "comparing" } else { "restoring" }, self.keys);
         for (file, is_first) in self.files.iter().map(BufWriter::get_ref).zip([true, false]) {
-            read(file, |record| {
+            spool::read(file, &mut |record| {
                 bar.inc(u64::from(!record.more));
                 loader.load(record)
             })?;

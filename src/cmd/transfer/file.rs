@@ -154,16 +154,16 @@ fn read_rdb(
     Ok(contents.libraries)
 }
 
-/// Reads the next line into `buffer`, which stays empty at the end of the input. A long line is measured first, so that
-/// one that is rejected takes no memory.
-fn read_line(input: &mut (impl BufRead + Seek), number: u64, buffer: &mut Vec<u8>) -> Result<()> {
-    buffer.clear();
+/// Reads the next line, which is empty at the end of the input. A long line is measured first, so that one that is
+/// rejected takes no memory.
+fn read_line(input: &mut (impl BufRead + Seek), number: u64) -> Result<Vec<u8>> {
+    let mut buffer = Vec::new();
     let start = input
         .by_ref()
         .take(UNMEASURED_MAX_BYTES)
-        .read_until(b'\n', buffer)? as u64;
+        .read_until(b'\n', &mut buffer)? as u64;
     if start < UNMEASURED_MAX_BYTES || buffer.ends_with(b"\n") {
-        return Ok(());
+        return Ok(buffer);
     }
     let rest = input.by_ref().take(LINE_MAX_BYTES).skip_until(b'\n')?;
     let length = start + rest as u64;
@@ -178,8 +178,8 @@ fn read_line(input: &mut (impl BufRead + Seek), number: u64, buffer: &mut Vec<u8
     );
     input.seek_relative(-i64::try_from(rest)?)?;
     buffer.reserve_exact(rest);
-    input.take(rest as u64).read_until(b'\n', buffer)?;
-    Ok(())
+    input.take(rest as u64).read_until(b'\n', &mut buffer)?;
+    Ok(buffer)
 }
 
 fn read_lines(
@@ -187,20 +187,20 @@ fn read_lines(
     tally: &mut Tally,
     mut sink: impl FnMut(Record) -> Result<()>,
 ) -> Result<Vec<Library>> {
-    let (mut checker, mut buffer) = (Checker::new("line"), Vec::new());
+    let mut checker = Checker::new("line");
     for number in 1.. {
-        read_line(&mut input, number, &mut buffer)?;
-        if buffer.is_empty() {
+        let whole = Bytes::from(read_line(&mut input, number)?);
+        if whole.is_empty() {
             break;
         }
-        let line = without_mark(&buffer).trim_ascii_end();
+        let line = whole.slice_ref(without_mark(&whole).trim_ascii_end());
         ensure!(
-            !line.contains(&b'\r'),
+            memchr::memchr(b'\r', &line).is_none(),
             "line {number} ends with CR; use LF or CR LF"
         );
         if !line.is_empty() {
             let location = || format!("line {number}");
-            match jsonl::parse(line).with_context(location)? {
+            match jsonl::parse(&line).with_context(location)? {
                 Parsed::Record(record) => {
                     checker.check(&record, number, tally).with_context(location)?;
                     sink(record)?;
@@ -253,16 +253,19 @@ impl Checker {
     fn check(&mut self, record: &Record, position: u64, tally: &mut Tally) -> Result<()> {
         let fits = record.check_limits();
         tally.require(&record.key, "key or value outside the size limits", fits)?;
-        let identity = (
-            record.key.clone(),
-            record.database,
-            record.kind,
-            record.expires_at_ms,
-            record.leased,
-        );
+        let identity = || {
+            let key = record.key.clone();
+            (
+                key,
+                record.database,
+                record.kind,
+                record.expires_at_ms,
+                record.leased,
+            )
+        };
         if let Some(expected) = &self.unfinished {
             ensure!(
-                *expected == identity,
+                *expected == identity(),
                 "expected more of {}, with the same database, type and expiry",
                 quoted(&expected.0)
             );
@@ -273,7 +276,7 @@ impl Checker {
         if !record.more {
             self.stream = stream::Checker::default();
         }
-        self.unfinished = record.more.then_some(identity);
+        self.unfinished = record.more.then(identity);
         Ok(())
     }
 }

@@ -1,12 +1,14 @@
 //! The export format: one JSON object per line. `docs/reference/import.md` specifies it.
 
+use std::fmt;
 use std::io::{self, Write};
-use std::ops::Not;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 
 use super::library::Library;
@@ -45,7 +47,7 @@ impl From<Binary> for Value {
 }
 
 /// A whole number, also as a string or with `.0`, as spreadsheets and data frames write it.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(try_from = "Value")]
 struct Whole(u64);
 
@@ -68,64 +70,166 @@ impl TryFrom<Value> for Whole {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+/// A [`Value`] whose strings are parts of its line, unless they have escapes or are in an object.
+enum Json<'a> {
+    Text(&'a str),
+    Array(Vec<Json<'a>>),
+    Other(Value),
+}
+
+impl From<Json<'_>> for Value {
+    fn from(json: Json<'_>) -> Value {
+        match json {
+            Json::Text(text) => text.into(),
+            Json::Array(all) => all.into_iter().collect(),
+            Json::Other(value) => value,
+        }
+    }
+}
+
+impl<'de: 'a, 'a> Deserialize<'de> for Json<'a> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Json<'a>, D::Error> {
+        input.deserialize_any(JsonVisitor)
+    }
+}
+
+struct JsonVisitor;
+
+macro_rules! visit_others {
+    ($($method:ident: $type:ty),*) => {$(
+        fn $method<E>(self, value: $type) -> Result<Json<'de>, E> {
+            Ok(Json::Other(value.into()))
+        }
+    )*};
+}
+
+impl<'de> Visitor<'de> for JsonVisitor {
+    type Value = Json<'de>;
+
+    visit_others!(visit_str: &str, visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f64: f64);
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any JSON value")
+    }
+
+    fn visit_borrowed_str<E>(self, text: &'de str) -> Result<Json<'de>, E> {
+        Ok(Json::Text(text))
+    }
+
+    fn visit_unit<E>(self) -> Result<Json<'de>, E> {
+        Ok(Json::Other(Value::Null))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut input: A) -> Result<Json<'de>, A::Error> {
+        let mut all = Vec::new();
+        while let Some(next) = input.next_element()? {
+            all.push(next);
+        }
+        Ok(Json::Array(all))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, input: A) -> Result<Json<'de>, A::Error> {
+        Value::deserialize(MapAccessDeserializer::new(input)).map(Json::Other)
+    }
+}
+
+#[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
+struct Line<'a> {
     /// Omitted for database 0. A reader that does not know databases rejects the field, and so misplaces no key.
-    #[serde(skip_serializing_if = "Option::is_none")]
     db: Option<Whole>,
-    key: Value,
+    #[serde(borrow)]
+    key: Json<'a>,
     #[serde(rename = "type")]
     kind: Option<String>,
-    value: Value,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(borrow)]
+    value: Json<'a>,
     expires_at_ms: Option<Whole>,
-    #[serde(default, skip_serializing_if = "Not::not")]
+    #[serde(default)]
     leased: bool,
-    #[serde(default, skip_serializing_if = "Not::not")]
+    #[serde(default)]
     more: bool,
 }
 
 pub(super) fn write(record: &Record, out: &mut impl Write) -> io::Result<()> {
-    let array = |items: &[Bytes]| items.iter().map(encode).collect::<Value>();
-    let field = |pair: &[Bytes]| {
+    write_head(record.database, &record.key, record.kind.name(), out)?;
+    let write_pair = |pair: &[Bytes], out: &mut _| {
         let expiry = pair.first().and_then(|name| record.field_expiries.get(name));
-        pair.iter()
-            .map(encode)
-            .chain(expiry.map(|time| Value::from(*time)))
-            .collect::<Value>()
+        write_array(pair, expiry, out, |item, out| write_bytes(item, out))
     };
-    let line = Line {
-        db: (record.database != 0).then_some(Whole(record.database.into())),
-        key: encode(&record.key),
-        kind: Some(record.kind.name().into()),
-        value: match record.kind {
-            ValueType::String => record.items.first().map(encode).unwrap_or_default(),
-            ValueType::List | ValueType::Set => array(&record.items),
-            ValueType::Hash => record.items.chunks(2).map(field).collect(),
-            ValueType::SortedSet => record.items.chunks(2).map(array).collect(),
-            ValueType::Stream => serde_json::to_value(&record.parts)?,
-        },
-        expires_at_ms: record.expires_at_ms.map(Whole),
-        leased: record.leased,
-        more: record.more,
-    };
-    write_line(&line, out)
+    match (record.kind, record.items.as_slice()) {
+        (ValueType::String, []) => out.write_all(b"null")?,
+        (ValueType::String, [string, ..]) => write_bytes(string, out)?,
+        (ValueType::List | ValueType::Set, items) => {
+            write_array(items, None, out, |item, out| write_bytes(item, out))?;
+        }
+        (ValueType::Hash | ValueType::SortedSet, items) => {
+            write_array(items.chunks(2), None, out, write_pair)?
+        }
+        (ValueType::Stream, _) => serde_json::to_writer(&mut *out, &serde_json::to_value(&record.parts)?)?,
+    }
+    if let Some(time) = record.expires_at_ms {
+        write!(out, r#","expires_at_ms":{time}"#)?;
+    }
+    if record.leased {
+        out.write_all(br#","leased":true"#)?;
+    }
+    if record.more {
+        out.write_all(br#","more":true"#)?;
+    }
+    out.write_all(b"}\n")
 }
 
 pub(super) fn write_library(library: &Library, out: &mut impl Write) -> io::Result<()> {
-    let line = Line {
-        key: encode(&library.name),
-        kind: Some(LIBRARY.into()),
-        value: encode(&library.code),
-        ..Line::default()
-    };
-    write_line(&line, out)
+    write_head(0, &library.name, LIBRARY, out)?;
+    write_bytes(&library.code, out)?;
+    out.write_all(b"}\n")
 }
 
-fn write_line(line: &Line, out: &mut impl Write) -> io::Result<()> {
-    serde_json::to_writer(&mut *out, line)?;
-    out.write_all(b"\n")
+/// Writes all that precedes the value.
+fn write_head(database: u32, key: &Bytes, kind: &str, out: &mut impl Write) -> io::Result<()> {
+    match database {
+        0 => out.write_all(br#"{"key":"#)?,
+        _ => write!(out, r#"{{"db":{database},"key":"#)?,
+    }
+    write_bytes(key, out)?;
+    out.write_all(br#","type":""#)?;
+    out.write_all(kind.as_bytes())?;
+    out.write_all(br#"","value":"#)
+}
+
+/// Writes the items, and then `last`.
+fn write_array<T, W: Write>(
+    items: impl IntoIterator<Item = T>,
+    last: Option<&u64>,
+    out: &mut W,
+    write_item: impl Fn(T, &mut W) -> io::Result<()>,
+) -> io::Result<()> {
+    out.write_all(b"[")?;
+    for (at, item) in items.into_iter().enumerate() {
+        if at > 0 {
+            out.write_all(b",")?;
+        }
+        write_item(item, out)?;
+    }
+    match last {
+        Some(number) => write!(out, ",{number}]"),
+        None => out.write_all(b"]"),
+    }
+}
+
+fn write_bytes(bytes: &Bytes, out: &mut impl Write) -> io::Result<()> {
+    // Unlike a search, the fold is vectorized.
+    let is_special = |byte: &u8| (byte.cast_signed() < 0x20) | (*byte == b'"') | (*byte == b'\\');
+    if !bytes.iter().fold(false, |found, byte| found | is_special(byte)) {
+        out.write_all(b"\"")?;
+        out.write_all(bytes)?;
+        return out.write_all(b"\"");
+    }
+    Ok(match str::from_utf8(bytes) {
+        Ok(text) => serde_json::to_writer(out, text),
+        Err(_) => serde_json::to_writer(out, &encode(bytes)),
+    }?)
 }
 
 fn encode(bytes: &Bytes) -> Value {
@@ -135,14 +239,15 @@ fn encode(bytes: &Bytes) -> Value {
     )
 }
 
-pub(super) fn parse(line: &[u8]) -> Result<Parsed> {
-    let text = str::from_utf8(line).map_err(|_| anyhow!("the text is not UTF-8"))?;
+/// The items of the result may be slices of `bytes`.
+pub(super) fn parse(bytes: &Bytes) -> Result<Parsed> {
+    let text = str::from_utf8(bytes).map_err(|_| anyhow!("the text is not UTF-8"))?;
     ensure!(
         text.trim_start().starts_with('{'),
         "expected a JSON object, found {}",
-        quoted(line)
+        quoted(bytes)
     );
-    let line: Line = serde_json::from_str(text).map_err(|error| match error.is_eof() {
+    let line: Line<'_> = serde_json::from_str(text).map_err(|error| match error.is_eof() {
         true => anyhow!("the JSON object is incomplete; each must be on a single line"),
         false if is_non_finite(text, error.column()) => anyhow!(
             "JSON has no NaN or Infinity, found at column {}; write an infinite score as \"inf\" or \"-inf\"",
@@ -152,7 +257,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Parsed> {
     })?;
     match line.kind.as_deref() {
         Some(LIBRARY) => library(line).map(Parsed::Library),
-        _ => record(line).map(Parsed::Record),
+        _ => record(line, bytes).map(Parsed::Record),
     }
 }
 
@@ -162,18 +267,18 @@ fn is_non_finite(text: &str, column: usize) -> bool {
     rest.starts_with("NaN") || rest.starts_with("Infinity")
 }
 
-fn library(line: Line) -> Result<Library> {
+fn library(line: Line<'_>) -> Result<Library> {
     ensure!(
         line.db.is_none() && line.expires_at_ms.is_none() && !line.leased && !line.more,
         "a library has only \"key\", \"type\" and \"value\""
     );
     Ok(Library {
-        name: decode(line.key).context("invalid name")?,
-        code: decode(line.value).context("invalid code")?,
+        name: decode(line.key.into()).context("invalid name")?,
+        code: decode(line.value.into()).context("invalid code")?,
     })
 }
 
-fn record(line: Line) -> Result<Record> {
+fn record(line: Line<'_>, bytes: &Bytes) -> Result<Record> {
     let name = line.kind.as_deref().unwrap_or("string").as_bytes();
     let kind = ValueType::parse(name).with_context(|| {
         format!(
@@ -199,51 +304,61 @@ fn record(line: Line) -> Result<Record> {
         expires_at_ms: line.expires_at_ms.map(|time| time.0),
         leased: line.leased,
         more: line.more,
-        ..Record::new(decode(line.key).context("invalid key")?, kind, Vec::new())
+        ..Record::new(decode(line.key.into()).context("invalid key")?, kind, Vec::new())
     };
-    fill(&mut record, line.value).with_context(|| format!("invalid {} value", kind.name()))?;
+    fill(&mut record, line.value, bytes).with_context(|| format!("invalid {} value", kind.name()))?;
     Ok(record)
 }
 
-fn fill(record: &mut Record, mut value: Value) -> Result<()> {
-    if record.kind == ValueType::Stream {
-        record.parts = serde_json::from_value(value)?;
-        return Ok(());
-    }
-    let fields = value.as_array_mut().filter(|_| record.kind == ValueType::Hash);
-    for field in fields.into_iter().flatten().filter_map(Value::as_array_mut) {
-        if let [name, _, time] = field.as_slice() {
-            let time = Whole::try_from(time.clone()).ok().map(|time| time.0);
-            let time = time.filter(|time| *time >= EXPIRY_MIN_MS);
-            let time = time.context("a field's expiry must be a Unix time in milliseconds")?;
-            record.field_expiries.insert(decode(name.clone())?, time);
-            field.pop();
+fn fill(record: &mut Record, value: Json<'_>, line: &Bytes) -> Result<()> {
+    const NO_PAIRS: &str = "expected an array of pairs, or an object";
+    let item = |json: Json<'_>| match json {
+        Json::Text(text) => Ok(line.slice_ref(text.as_bytes())),
+        other => decode(other.into()),
+    };
+    let (is_hash, items) = (record.kind == ValueType::Hash, &mut record.items);
+    let second = |json: Json<'_>| if is_hash { item(json) } else { score(json.into()) };
+    match (record.kind, value) {
+        (ValueType::Stream, value) => record.parts = serde_json::from_value(value.into())?,
+        (ValueType::String, value) => *items = vec![item(value)?],
+        (ValueType::List | ValueType::Set, Json::Array(all)) => {
+            *items = all.into_iter().map(item).collect::<Result<_>>()?;
         }
+        (ValueType::List | ValueType::Set, _) => bail!("expected an array"),
+        (_, Json::Other(Value::Object(fields))) => {
+            for (name, value) in fields {
+                items.extend([name.into(), second(Json::Other(value))?]);
+            }
+        }
+        (_, Json::Array(pairs)) => {
+            items.reserve_exact(2 * pairs.len());
+            for pair in pairs {
+                let Json::Array(mut pair) = pair else {
+                    bail!(NO_PAIRS)
+                };
+                let time = if is_hash && pair.len() == 3 {
+                    pair.pop()
+                } else {
+                    None
+                };
+                let time = time.map(field_expiry).transpose()?;
+                let [name, value] = pair.try_into().map_err(|_| anyhow!(NO_PAIRS))?;
+                let name = item(name)?;
+                if let Some(time) = time {
+                    record.field_expiries.insert(name.clone(), time);
+                }
+                items.extend([name, second(value)?]);
+            }
+        }
+        _ => bail!(NO_PAIRS),
     }
-    record.items = items(record.kind, value)?;
     Ok(())
 }
 
-fn items(kind: ValueType, value: Value) -> Result<Vec<Bytes>> {
-    let pairs: Vec<(Value, Value)> = match (kind, value) {
-        (ValueType::String, value) => return Ok(vec![decode(value)?]),
-        (ValueType::List | ValueType::Set, Value::Array(items)) => {
-            return items.into_iter().map(decode).collect();
-        }
-        (ValueType::List | ValueType::Set, _) => bail!("expected an array"),
-        (_, Value::Object(fields)) => fields
-            .into_iter()
-            .map(|(name, value)| (name.into(), value))
-            .collect(),
-        (_, value) => {
-            serde_json::from_value(value).map_err(|_| anyhow!("expected an array of pairs, or an object"))?
-        }
-    };
-    let second = if kind == ValueType::Hash { decode } else { score };
-    pairs
-        .into_iter()
-        .flat_map(|(name, value)| [decode(name), second(value)])
-        .collect()
+fn field_expiry(time: Json<'_>) -> Result<u64> {
+    let time = Whole::try_from(Value::from(time)).ok().map(|time| time.0);
+    let time = time.filter(|time| *time >= EXPIRY_MIN_MS);
+    time.context("a field's expiry must be a Unix time in milliseconds")
 }
 
 fn decode(value: Value) -> Result<Bytes> {
@@ -261,7 +376,10 @@ fn decode(value: Value) -> Result<Bytes> {
 }
 
 fn score(value: Value) -> Result<Bytes> {
-    let text = Bytes::from(value.as_str().map_or_else(|| value.to_string(), String::from));
+    let text = Bytes::from(match value {
+        Value::String(text) => text,
+        value => value.to_string(),
+    });
     ensure!(
         Score::parse(&text).is_some(),
         "{} is not a valid score",

@@ -1,6 +1,7 @@
 //! Writes records to a cluster, in transactions that a session makes safe to retry.
 //!
-//! A collection, or a string too long for one request, goes through [`Staging`].
+//! Small keys go in a [`Bundle`], unless the feature level, the user's permissions or `limits.max_request` forbid that.
+//! Any other collection, or a string too long for one request, goes through [`Staging`].
 //!
 //! Batches of whole keys are sent concurrently. Those with a part of a key are sent one at a time.
 
@@ -12,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::bundle::{Bundle, Bundled};
 use super::capacity::Need;
 use super::compare::{self, DIFFERENT, Digest, EQUAL};
 use super::library::{self, Library};
@@ -21,6 +23,7 @@ use super::server::{Cluster, Server};
 use super::session::Session;
 use super::staging::{PADDING, Staging, has_expired};
 use super::tally::Tally;
+use crate::base::limits::IMPORTED_MAX_BYTES;
 use crate::base::slot::key_slot;
 use crate::cmd::remote::{Reply, Request, request};
 use crate::kv::{SizeLimits, ValueType};
@@ -51,6 +54,8 @@ enum Step {
     Refresh,
     /// Returns nil or 0 if the key exists.
     Publish(Digest),
+    /// See [`Bundle::into_request`].
+    Bundle(Bundled),
     /// The last command of a merge.
     Merge,
     /// `EXISTS` in a dry run, for a key that needs this memory.
@@ -80,6 +85,10 @@ pub(super) struct Loader {
     clock_offset_ms: i64,
     commands: Vec<Request>,
     steps: Steps,
+    /// The keys of the batch that are in no command yet.
+    bundle: Bundle,
+    /// See [`Loader::may_combine`].
+    combines: Option<bool>,
     batch_bytes: usize,
     /// The batch's staging keys, which remain if their keys exist.
     leftovers: Vec<Bytes>,
@@ -126,6 +135,8 @@ impl Loader {
             session,
             commands: Vec::new(),
             steps: Vec::new(),
+            bundle: Bundle::default(),
+            combines: None,
             batch_bytes: 0,
             leftovers: Vec::new(),
             senders: None,
@@ -193,13 +204,16 @@ impl Loader {
     pub(super) fn load(&mut self, record: Record) -> Result<()> {
         self.select(record.database)?;
         if self.policy.compares {
-            self.digest.add(&record, self.now_ms());
+            let has_expiries = !record.field_expiries.is_empty();
+            self.digest
+                .add(&record, if has_expiries { self.now_ms() } else { 0 });
         }
         for chunk in self.split(record) {
+            let is_last = !chunk.more;
             if self.current != Current::Skipped {
-                self.load_chunk(&chunk)?;
+                self.load_chunk(chunk)?;
             }
-            if !chunk.more {
+            if is_last {
                 (self.current, self.has_placeholder, self.key_need) =
                     (Current::Empty, false, Need::default());
                 self.digest = Digest::default();
@@ -253,7 +267,8 @@ impl Loader {
         }
     }
 
-    fn load_chunk(&mut self, chunk: &Record) -> Result<()> {
+    fn load_chunk(&mut self, record: Record) -> Result<()> {
+        let chunk = &record;
         if let Some(reason) = self.reason_to_skip(chunk) {
             match reason {
                 EXPIRED | EMPTY => self.tally.omit(&chunk.key, reason),
@@ -275,6 +290,8 @@ impl Loader {
         }
         if self.policy.dry_run {
             self.probe(chunk);
+        } else if self.current == Current::Empty && Bundle::takes(chunk) && self.may_combine(&chunk.key)? {
+            return self.add_to_bundle(record);
         } else if chunk.kind == ValueType::String && !chunk.more && self.staged.is_none() {
             self.set_string(chunk);
         } else {
@@ -284,6 +301,49 @@ impl Loader {
             self.current = Current::Started;
         }
         Ok(())
+    }
+
+    /// Whether one command may name all keys of a batch: `IMPORT KEYS`, or in a dry run `EXISTS`. The first call asks
+    /// the cluster.
+    fn may_combine(&mut self, first: &[u8]) -> Result<bool> {
+        if let Some(combines) = self.combines {
+            return Ok(combines);
+        }
+        let mut combines = self.cluster.is_known_to_accept(IMPORTED_MAX_BYTES);
+        if combines && !self.policy.dry_run {
+            let empty = self.session.wrap(Bundle::default().into_request(false).0);
+            let reply = self
+                .cluster
+                .write(&empty)
+                .and_then(|reply| match reply.is_temporary() {
+                    true => reply.into_result(),
+                    false => Ok(reply),
+                });
+            combines = reply
+                .with_context(|| cannot_import_batch(first))?
+                .code()
+                .is_none();
+        }
+        Ok(*self.combines.insert(combines))
+    }
+
+    fn add_to_bundle(&mut self, record: Record) -> Result<()> {
+        // On a shard, the keys of a command need the same slot.
+        let is_apart = |last: &Bytes| key_slot(last) != key_slot(&record.key);
+        if self.cluster.slots().is_some() && self.bundle.last_key().is_some_and(is_apart) {
+            self.end_bundle();
+        }
+        self.batch_bytes += self.bundle.add(record, self.digest)?;
+        Ok(())
+    }
+
+    fn end_bundle(&mut self) {
+        if self.bundle.last_key().is_some() {
+            let (command, keys) = take(&mut self.bundle).into_request(self.policy.overwrite);
+            let first = keys.first().map(|(key, _)| key.clone()).unwrap_or_default();
+            self.commands.push(command);
+            self.steps.push((first, Step::Bundle(keys)));
+        }
     }
 
     fn reason_to_skip(&self, chunk: &Record) -> Option<&'static str> {
@@ -393,6 +453,7 @@ impl Loader {
     }
 
     fn queue(&mut self, record: &Record, step: Step, command: Request) {
+        self.end_bundle();
         self.batch_bytes += weight(&command);
         self.commands.push(command);
         self.steps.push((record.key.clone(), step));
@@ -418,18 +479,34 @@ impl Loader {
     /// Sends the batch, and returns once all batches are acknowledged.
     pub(super) fn flush(&mut self) -> Result<()> {
         self.collect(0)?;
+        self.end_bundle();
         if self.commands.is_empty() {
             return Ok(());
         }
         let (transaction, steps) = self.take_batch();
         let replies = match self.policy.dry_run {
-            true => self.cluster.read_all(&transaction.commands),
-            false => self.cluster.transact(transaction.commands, &transaction.exec),
+            true => self.read_probes(&transaction.commands, &steps),
+            false => transaction.run(&mut self.cluster),
         };
         self.count_batch(steps, replies)
     }
 
+    /// Usually none of the keys exists, which one request can show.
+    fn read_probes(&mut self, probes: &[Request], steps: &Steps) -> Result<Vec<Reply>> {
+        let all_absent = Reply::Integer(0);
+        let mut exists = request!["EXISTS"];
+        exists.extend(steps.iter().map(|(key, _)| key.clone()));
+        if self.cluster.slots().is_none()
+            && self.may_combine(b"")?
+            && self.cluster.read(exists)? == all_absent
+        {
+            return Ok(vec![all_absent; probes.len()]);
+        }
+        self.cluster.read_all(probes)
+    }
+
     fn take_batch(&mut self) -> (Transaction, Steps) {
+        self.end_bundle();
         if let Some(first) = self.leftovers.first() {
             self.steps.push((first.clone(), Step::Prepare));
             self.commands
@@ -440,10 +517,13 @@ impl Loader {
             self.commands.push(marker.command("DEL"));
         }
         self.batch_bytes = 0;
+        // For a transaction, a node would copy each block that it changes, in order to roll back.
+        let is_alone = matches!(self.steps.as_slice(), [(_, Step::Bundle(_))]);
+        let last = self.commands.pop_if(|_| is_alone);
         let transaction = Transaction {
             database: self.database.unwrap_or(0),
             commands: take(&mut self.commands),
-            exec: self.session.wrap(request!["EXEC"]),
+            exec: self.session.wrap(last.unwrap_or_else(|| request!["EXEC"])),
         };
         (transaction, take(&mut self.steps))
     }
@@ -460,8 +540,7 @@ impl Loader {
 
     fn count_batch(&mut self, steps: Steps, replies: Result<Vec<Reply>>) -> Result<()> {
         let first = steps.first().map(|(key, _)| key.clone()).unwrap_or_default();
-        let replies =
-            replies.with_context(|| format!("cannot import the batch that starts at {}", quoted(&first)))?;
+        let replies = replies.with_context(|| cannot_import_batch(&first))?;
         for ((key, step), reply) in steps.into_iter().zip(replies) {
             self.count(&key, step, reply)
                 .with_context(|| format!("cannot import {}", quoted(&key)))?;
@@ -482,8 +561,10 @@ impl Loader {
                 .require(key, "the user may not access it", denied)
                 .map(drop);
         }
-        let is_zero = matches!(reply.into_result()?, Reply::Nil | Reply::Integer(0));
+        let reply = reply.into_result()?;
+        let is_zero = matches!(reply, Reply::Nil | Reply::Integer(0));
         match step {
+            Step::Bundle(keys) => self.count_bundle(&keys, reply)?,
             Step::Prepare => {}
             Step::Refresh => ensure!(!is_zero, "its staging key expired or was deleted"),
             Step::Publish(digest) if is_zero => {
@@ -496,6 +577,18 @@ impl Loader {
                 self.imported += 1;
             }
             Step::Publish(_) | Step::Merge | Step::Probe(..) => self.imported += 1,
+        }
+        Ok(())
+    }
+
+    fn count_bundle(&mut self, keys: &Bundled, reply: Reply) -> Result<()> {
+        let positions = reply.into_list()?;
+        self.imported += keys.len().saturating_sub(positions.len()) as u64;
+        for position in positions {
+            let present = keys.get(usize::try_from(position.into_integer()?)?);
+            let (key, digest) = present.context("unexpected reply to IMPORT KEYS")?;
+            self.has_conflicts = true;
+            self.count_present(key, *digest);
         }
         Ok(())
     }
@@ -593,4 +686,8 @@ impl Loader {
         }
         imported
     }
+}
+
+fn cannot_import_batch(first: &[u8]) -> String {
+    format!("cannot import the batch that starts at {}", quoted(first))
 }

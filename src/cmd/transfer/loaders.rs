@@ -1,5 +1,7 @@
 //! Passes each record to the [`Loader`] of the shard that owns its key.
 
+use std::cell::LazyCell;
+
 use anyhow::{Context, Result};
 
 use super::library::Library;
@@ -27,9 +29,13 @@ impl Loaders {
     }
 
     pub(super) fn owner(&mut self, key: &[u8]) -> Result<&mut Loader> {
-        let (slot, mut loaders) = (key_slot(key), self.0.iter_mut());
-        let owner = loaders.find_map(|loader| loader.cluster().owns(slot).then_some(loader));
-        owner.with_context(|| format!("no shard owns slot {slot}"))
+        let slot = LazyCell::new(|| key_slot(key));
+        let owns = |loader: &mut Loader| loader.cluster().slots().is_none_or(|slots| slots.contains(*slot));
+        let owner = self
+            .0
+            .iter_mut()
+            .find_map(|loader| owns(loader).then_some(loader));
+        owner.with_context(|| format!("no shard owns slot {}", *slot))
     }
 
     pub(super) fn load(&mut self, record: Record) -> Result<()> {

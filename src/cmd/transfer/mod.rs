@@ -8,6 +8,7 @@
 //! `capacity` check a move. `compare` finds the keys that a target has already.
 
 mod backup;
+mod bundle;
 pub(super) mod capacity;
 mod chunker;
 mod compare;

@@ -27,6 +27,8 @@ pub(super) struct FileWriter<W> {
     out: Summed<W>,
     database: Option<u32>,
     value: Option<Value>,
+    /// What precedes a large value, or all of a small key.
+    buffer: Vec<u8>,
 }
 
 impl<W: Write> FileWriter<W> {
@@ -39,10 +41,21 @@ impl<W: Write> FileWriter<W> {
             out,
             database: None,
             value: None,
+            buffer: Vec::new(),
         })
     }
 
     pub(super) fn write(&mut self, record: &Record) -> Result<()> {
+        let out = &mut self.buffer;
+        out.clear();
+        if !record.more && self.database.replace(record.database) != Some(record.database) {
+            out.push(opcode::DATABASE);
+            put_length(out, record.database.into());
+        }
+        if self.value.is_none() && !record.more && record.is_plain() && record.kind != ValueType::Stream {
+            put_plain(out, record, Some(&record.key))?;
+            return Ok(self.out.write_all(out)?);
+        }
         let mut value = self
             .value
             .take()
@@ -52,18 +65,8 @@ impl<W: Write> FileWriter<W> {
             self.value = Some(value);
             return Ok(());
         }
-        let mut head = Vec::new();
-        if self.database.replace(record.database) != Some(record.database) {
-            head.push(opcode::DATABASE);
-            put_length(&mut head, record.database.into());
-        }
-        if let Some(time) = record.expires_at_ms {
-            head.push(opcode::EXPIRY);
-            head.extend(i64::try_from(time).unwrap_or(i64::MAX).to_le_bytes());
-        }
-        head.push(value.format().type_byte);
-        put_string(&mut head, &record.key);
-        self.out.write_all(&head)?;
+        put_start(out, record, value.format(), Some(&record.key));
+        self.out.write_all(out)?;
         Ok(value.write_to(&mut self.out)?)
     }
 
@@ -79,6 +82,36 @@ impl<W: Write> FileWriter<W> {
         out.write_all(&digest.finalize().to_le_bytes())?;
         Ok(out.flush()?)
     }
+}
+
+/// Appends a whole key that is [plain](Record::is_plain). A file has its name, but the values of `IMPORT KEYS` do not.
+pub(super) fn put_plain(out: &mut Vec<u8>, record: &Record, name: Option<&[u8]>) -> Result<()> {
+    let format = Format::new(record.kind, Dialect::Redis74, None);
+    put_start(out, record, format, name);
+    format.put_head(out, record.elements());
+    put_items(out, record)
+}
+
+fn put_start(out: &mut Vec<u8>, record: &Record, format: Format, name: Option<&[u8]>) {
+    if let Some(time) = record.expires_at_ms {
+        out.push(opcode::EXPIRY);
+        out.extend(i64::try_from(time).unwrap_or(i64::MAX).to_le_bytes());
+    }
+    out.push(format.type_byte);
+    name.inspect(|name| put_string(out, name));
+}
+
+/// Omits the expiries of fields.
+fn put_items(out: &mut Vec<u8>, record: &Record) -> Result<()> {
+    if record.kind != ValueType::SortedSet {
+        record.items.iter().for_each(|item| put_string(out, item));
+        return Ok(());
+    }
+    for [member, score] in record.items.as_chunks::<2>().0 {
+        let invalid = || format!("{} has the invalid score {}", quoted(&record.key), quoted(score));
+        put_scored(out, member, Score::parse(score).with_context(invalid)?);
+    }
+    Ok(())
 }
 
 /// Computes the checksum of what it writes.
@@ -130,19 +163,10 @@ impl Value {
     }
 
     pub(super) fn add(&mut self, record: &Record) -> Result<()> {
-        let out = &mut self.body.buffer;
         match self.kind {
-            ValueType::String | ValueType::List | ValueType::Set => {
-                record.items.iter().for_each(|item| put_string(out, item));
-                self.count += record.items.len() as u64;
-            }
-            ValueType::SortedSet => {
-                for [member, score] in record.items.as_chunks::<2>().0 {
-                    let invalid =
-                        || format!("{} has the invalid score {}", quoted(&record.key), quoted(score));
-                    put_scored(out, member, Score::parse(score).with_context(invalid)?);
-                    self.count += 1;
-                }
+            ValueType::String | ValueType::List | ValueType::Set | ValueType::SortedSet => {
+                put_items(&mut self.body.buffer, record)?;
+                self.count += record.elements();
             }
             ValueType::Hash => self.add_fields(record),
             ValueType::Stream => record.parts.iter().for_each(|part| self.add_part(part)),

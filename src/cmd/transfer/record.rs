@@ -59,6 +59,11 @@ impl Record {
         self.items.is_empty() && self.parts.is_empty()
     }
 
+    /// Whether it has only items, and no more than one chunk holds.
+    pub(super) fn is_plain(&self) -> bool {
+        self.parts.is_empty() && self.field_expiries.is_empty() && weight(&self.items) <= CHUNK_BYTES
+    }
+
     /// The number of items for each element.
     pub(in crate::cmd) fn width(&self) -> usize {
         1 + usize::from(matches!(self.kind, ValueType::Hash | ValueType::SortedSet))
@@ -120,7 +125,7 @@ impl Record {
 
     /// Splits this record into one or more of about `CHUNK_BYTES`.
     pub(super) fn into_chunks(mut self) -> Vec<Record> {
-        if self.parts.is_empty() && self.field_expiries.is_empty() && weight(&self.items) <= CHUNK_BYTES {
+        if self.is_plain() {
             return vec![self];
         }
         let width = self.width();
@@ -133,7 +138,7 @@ impl Record {
         for element in items.chunks(width) {
             let expiry = element.first().and_then(|name| expiries.get(name)).copied();
             let overhead = expiry.map_or(0, |_| EXPIRY_OVERHEAD + chunker.key_weight());
-            chunks.extend(chunker.add_element(element, expiry, overhead));
+            chunks.extend(chunker.add_element(element.to_vec(), expiry, overhead));
         }
         chunks.extend(parts.into_iter().filter_map(|part| chunker.add_part(part)));
         chunks.push(chunker.record);

@@ -17,7 +17,18 @@ const CONNECTIONS_MAX: usize = 8;
 pub(super) struct Transaction {
     pub database: u32,
     pub commands: Vec<Request>,
+    /// `EXEC`, or without `commands` a write that needs no transaction.
     pub exec: Request,
+}
+
+impl Transaction {
+    /// Returns the reply to each command.
+    pub(super) fn run(self, cluster: &mut Cluster) -> Result<Vec<Reply>> {
+        match self.commands.is_empty() {
+            true => Ok(vec![cluster.write(&self.exec)?.into_result()?]),
+            false => cluster.transact(self.commands, &self.exec),
+        }
+    }
 }
 
 type Job = (Transaction, Sender<Result<Vec<Reply>>>);
@@ -78,7 +89,7 @@ fn serve(mut cluster: Cluster, jobs: Receiver<Job>) {
                 cluster.select(transaction.database)?;
                 selected = Some(transaction.database);
             }
-            cluster.transact(transaction.commands, &transaction.exec)
+            transaction.run(&mut cluster)
         };
         done.send(run()).ok();
     }

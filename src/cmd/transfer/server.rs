@@ -241,6 +241,14 @@ impl Cluster {
         self.max_request.is_none_or(|limit| bytes <= limit)
     }
 
+    /// Like [`Cluster::accepts_request`], but tries one if the limit is unknown.
+    pub(super) fn is_known_to_accept(&mut self, bytes: usize) -> bool {
+        match self.max_request {
+            Some(limit) => bytes <= limit,
+            None => matches!(self.read(request!["ECHO", vec![0; bytes]]), Ok(Reply::Value(_))),
+        }
+    }
+
     /// Names the key and the remedy, which the node's own error would not.
     pub(super) fn check_request_size(&self, key: &[u8], bytes: usize) -> Result<()> {
         ensure!(
@@ -276,6 +284,11 @@ impl Cluster {
             (_, result) => result.map(drop),
         };
         result.with_context(context)
+    }
+
+    /// See [`Caller::write`].
+    pub(super) fn write(&mut self, request: &[Bytes]) -> Result<Reply> {
+        Ok(self.runtime.block_on(self.caller.write(request))?)
     }
 
     pub(super) fn transact(&mut self, commands: Vec<Request>, exec: &[Bytes]) -> Result<Vec<Reply>> {

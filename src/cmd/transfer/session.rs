@@ -41,7 +41,9 @@ impl Session {
     /// Gives a command the next sequence number.
     pub(super) fn wrap(&self, command: Request) -> Request {
         let number = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-        [request!["SEQ", self.id.to_string(), number.to_string()], command].concat()
+        let mut wrapped = request!["SEQ", self.id.to_string(), number.to_string()];
+        wrapped.extend(command);
+        wrapped
     }
 
     pub(super) fn close(&self, cluster: &mut Cluster) -> Result<()> {

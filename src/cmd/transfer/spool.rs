@@ -1,16 +1,19 @@
-//! Temporary storage for what may not fit into memory: the chunks of one key, and the hashes of all keys.
+//! Temporary storage for what may not fit into memory: the chunks of keys, and the hashes of all keys.
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Seek};
+use std::hash::{BuildHasherDefault, Hasher};
+use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Context, Result};
+use bytes::{Buf, BufMut, Bytes};
 
 use super::file::temporary;
 use super::jsonl::{self, Parsed};
 use super::record::{Record, weight};
 use super::stream::Part;
+use crate::kv::ValueType;
 
 /// The weight of the records that a [`Spool`] keeps in memory.
 const SPOOL_BYTES: usize = 16 << 20;
@@ -18,7 +21,9 @@ const SPOOL_BYTES: usize = 16 << 20;
 /// The number of keys that [`Seen`] keeps in memory. Their table then takes 50 MiB.
 const SEEN_KEYS: usize = 1_800_000;
 
-const CANNOT_USE: &str = "cannot use a temporary file; check the free space in TMPDIR";
+pub(super) const BUFFER_BYTES: usize = 64 << 10;
+
+pub(super) const CANNOT_USE: &str = "cannot use a temporary file; check the free space in TMPDIR";
 
 /// The chunks of a key that may yet turn out to be incomplete.
 #[derive(Default)]
@@ -40,7 +45,7 @@ impl Spool {
                 none => none.insert(BufWriter::new(temporary()?)),
             };
             for record in self.records.drain(..) {
-                jsonl::write(&Record { more: true, ..record }, file).context(CANNOT_USE)?;
+                write(&Record { more: true, ..record }, file)?;
             }
             self.bytes = 0;
         }
@@ -52,13 +57,7 @@ impl Spool {
     /// Passes on the chunks, of which all but the last have `more`.
     pub(super) fn replay(self, sink: &mut dyn FnMut(Record) -> Result<()>) -> Result<()> {
         if let Some(file) = self.file {
-            let mut file = file.into_inner().context(CANNOT_USE)?;
-            file.rewind().context(CANNOT_USE)?;
-            for line in BufReader::new(file).split(b'\n') {
-                if let Parsed::Record(record) = jsonl::parse(&line.context(CANNOT_USE)?)? {
-                    sink(record)?;
-                }
-            }
+            read(&file.into_inner().context(CANNOT_USE)?, sink)?;
         }
         let count = self.records.len();
         for (record, number) in self.records.into_iter().zip(1..) {
@@ -69,6 +68,68 @@ impl Spool {
     }
 }
 
+/// In place of a type, it says that a line of JSON follows.
+const JSON: u8 = u8::MAX;
+
+/// Appends a record to a temporary file: its length and type, its other fields, and its key and items with their
+/// lengths. One with more than items is JSON, which is much slower to read.
+pub(super) fn write(record: &Record, file: &mut impl Write) -> Result<()> {
+    let mut out = Vec::with_capacity(32 + record.key.len() + weight(&record.items));
+    if record.parts.is_empty() && record.field_expiries.is_empty() {
+        let flags = [record.leased, record.more, record.expires_at_ms.is_some()];
+        out.put_u8(record.kind as u8);
+        out.extend(flags.map(u8::from));
+        out.put_u32(record.database);
+        out.put_u64(record.expires_at_ms.unwrap_or(0));
+        for string in std::iter::once(&record.key).chain(&record.items) {
+            out.put_u32(string.len().try_into()?);
+            out.extend_from_slice(string);
+        }
+    } else {
+        out.put_u8(JSON);
+        jsonl::write(record, &mut out)?;
+    }
+    let written = file.write_all(&(out.len() as u64).to_le_bytes());
+    written.and_then(|()| file.write_all(&out)).context(CANNOT_USE)
+}
+
+/// Passes on all records that [`write`] has added to a file.
+pub(super) fn read(mut file: &File, sink: &mut dyn FnMut(Record) -> Result<()>) -> Result<()> {
+    file.rewind().context(CANNOT_USE)?;
+    let (mut input, mut length) = (BufReader::with_capacity(BUFFER_BYTES, file), [0; 8]);
+    while !input.fill_buf().context(CANNOT_USE)?.is_empty() {
+        input.read_exact(&mut length).context(CANNOT_USE)?;
+        let mut bytes = vec![0; u64::from_le_bytes(length).try_into()?];
+        input.read_exact(&mut bytes).context(CANNOT_USE)?;
+        sink(decode(bytes.into()).context(CANNOT_USE)?)?;
+    }
+    Ok(())
+}
+
+fn decode(mut bytes: Bytes) -> Option<Record> {
+    let Some(&kind) = ValueType::ALL.get(usize::from(bytes.try_get_u8().ok()?)) else {
+        return match jsonl::parse(&bytes).ok()? {
+            Parsed::Record(record) => Some(record),
+            Parsed::Library(_) => None,
+        };
+    };
+    let [leased, more, expires] = [(); 3].map(|()| bytes.try_get_u8() == Ok(1));
+    let (database, time) = (bytes.try_get_u32().ok()?, bytes.try_get_u64().ok()?);
+    let mut strings = std::iter::from_fn(|| {
+        let length = bytes.try_get_u32().ok()? as usize;
+        (length <= bytes.len()).then(|| bytes.split_to(length))
+    });
+    // A slice would keep the value alive.
+    let key = Bytes::copy_from_slice(&strings.next()?);
+    Some(Record {
+        database,
+        expires_at_ms: expires.then_some(time),
+        leased,
+        more,
+        ..Record::new(key, kind, strings.collect())
+    })
+}
+
 type KeyHash = [u8; 16];
 
 /// A hash, and a position that is 0 if the slot is free.
@@ -76,10 +137,24 @@ const SLOT_BYTES: usize = 24;
 
 /// The position at which each key first occurred, by the hash of the key.
 pub(super) struct Seen {
-    memory: HashMap<KeyHash, u64>,
+    memory: HashMap<KeyHash, u64, BuildHasherDefault<FirstWord>>,
     memory_keys: usize,
     /// Each is four times as large as the one before it. Only the last one has free capacity.
     tables: Vec<Table>,
+}
+
+/// The hasher for a [`KeyHash`], which needs no further mixing.
+#[derive(Default)]
+struct FirstWord(u64);
+
+impl Hasher for FirstWord {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.first_chunk().copied().map_or(0, u64::from_le_bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 /// A hash table with linear probing in a sparse file.
@@ -93,7 +168,7 @@ struct Table {
 impl Default for Seen {
     fn default() -> Seen {
         Seen {
-            memory: HashMap::new(),
+            memory: HashMap::default(),
             memory_keys: SEEN_KEYS,
             tables: Vec::new(),
         }
@@ -155,11 +230,35 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use xxhash_rust::xxh3::xxh3_128;
 
     use super::*;
-    use crate::kv::ValueType;
+
+    #[test]
+    fn every_field_of_a_record_returns_from_a_file() {
+        let (mut file, mut records, mut found) = (temporary().unwrap(), Vec::new(), Vec::new());
+        for (kind, number) in ValueType::ALL.into_iter().zip(0..) {
+            records.push(Record {
+                database: number,
+                expires_at_ms: (number % 3 > 0).then_some(number.into()),
+                leased: number % 2 == 0,
+                more: number < 2,
+                ..Record::new(Bytes::new(), kind, vec!["f".into(), Bytes::new()])
+            });
+        }
+        let mut expiring = Record::new("k".into(), ValueType::Hash, vec!["f".into(), "v".into()]);
+        expiring.field_expiries.insert("f".into(), 1 << 42);
+        records.insert(1, expiring);
+        records
+            .iter()
+            .for_each(|record| write(record, &mut file).unwrap());
+        let mut sink = |record| {
+            found.push(record);
+            Ok(())
+        };
+        read(&file, &mut sink).unwrap();
+        assert_eq!(found, records);
+    }
 
     #[test]
     fn keys_beyond_the_memory_limit_are_still_recognized() {

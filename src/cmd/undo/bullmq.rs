@@ -35,10 +35,10 @@ impl<'a> Queue<'a> {
     pub(super) fn of(deleted: &'a Deleted, db: DbIndex, key: &Bytes) -> Option<Queue<'a>> {
         let mut colons = key.iter().enumerate().filter(|(_, byte)| **byte == b':');
         colons.find_map(|(at, _)| {
-            let prefix = key.slice(..=at);
+            let prefix = key.get(..=at)?;
             let find = |name: &str, kind| {
                 deleted
-                    .key(db, &[&prefix, name.as_bytes()].concat())
+                    .key(db, &[prefix, name.as_bytes()].concat())
                     .filter(|key| key.kind() == kind)
             };
             find("events", ValueType::Stream)?;
@@ -46,7 +46,7 @@ impl<'a> Queue<'a> {
             let counter = find("id", ValueType::String)?;
             Some(Queue {
                 deleted,
-                prefix,
+                prefix: key.slice_ref(prefix),
                 counter,
                 meta,
             })

@@ -22,6 +22,7 @@ use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, PREFIX_KEYS_MAX};
 use crate::kv::commands::database::SwapDatabases;
 use crate::kv::commands::generic::deletion::Delete;
 use crate::kv::commands::generic::keys::DeletePrefix;
+use crate::kv::commands::import::ImportKeys;
 use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::ops::WriteOp;
@@ -203,7 +204,7 @@ impl Db<'_> {
                 moved_keys.extend(op.scope().keys());
                 // A sorted set has its index too.
                 moved_bytes += 2 * cost.source_bytes as u64;
-            } else if !write.is_base() && !cost.copies() {
+            } else if !write.is_base() && !cost.copies() && !write.is::<ImportKeys>() {
                 for key in op.scope().keys() {
                     if moved_keys.contains(key) {
                         later_changes = cost.reach.max(named(&**op)).saturating_add(later_changes);

@@ -6,10 +6,8 @@
 use std::num::NonZeroU64;
 
 use crate::kv::keyspace::Lifetime;
-use crate::kv::rdb::{self, Clock};
-use crate::kv::types::batch::Batch;
+use crate::kv::rdb::{Clock, ValueBuilder};
 use crate::kv::types::value::Value;
-use crate::kv::types::{Collection, ListBuilder};
 use crate::kv::{
     Budget, DATABASES_DEFAULT, DATABASES_MAX, DbIndex, Error, FeatureLevel, Item, Mutation, Reply, Store,
     User, err,
@@ -23,10 +21,8 @@ pub(crate) struct Loader {
     store: Store,
     now_ms: u64,
     db: DbIndex,
-    /// What [`Loader::add`] has built since the last key. A collection starts in the batch.
-    batch: Batch,
-    list: Option<ListBuilder>,
-    value: Option<Value>,
+    /// What [`Loader::add`] has built since the last key.
+    value: ValueBuilder,
 }
 
 impl Loader {
@@ -39,9 +35,7 @@ impl Loader {
             store,
             now_ms,
             db: DbIndex::ZERO,
-            batch: Batch::default(),
-            list: None,
-            value: None,
+            value: ValueBuilder::default(),
         }
     }
 
@@ -57,27 +51,12 @@ impl Loader {
 
     /// Adds a part of the next key's value.
     pub(crate) fn add(&mut self, item: Item<'_>) -> Result<(), Error> {
-        if self.value.is_none() && self.list.is_none() && self.batch.push(&item) {
-            return Ok(());
-        }
-        if let Item::ListElement(element) = &item {
-            Budget::unlimited().insert(element, &[])?;
-            let list = self.list.get_or_insert_default();
-            if let Some(Collection::List(start)) = self.batch.take() {
-                start
-                    .range(0..start.len())
-                    .for_each(|earlier| list.push(&earlier));
-            }
-            list.push(element);
-            return Ok(());
-        }
-        self.end_batch();
-        rdb::extend(&mut self.value, item, Clock::of(&self.store))
+        self.value
+            .add(&item, Clock::of(&self.store), &mut Budget::unlimited())
     }
 
     /// Stores that value under a new key. Like Redis, it drops an empty collection.
     pub(crate) fn insert(&mut self, key: &[u8], expiry_ms: Option<i64>) -> Result<(), Error> {
-        self.end_batch();
         let lifetime = Lifetime::until(expiry_ms.and_then(|at| NonZeroU64::new(at.max(1).cast_unsigned())));
         let (revision, mut db) = (self.store.applied, self.store.db_mut(self.db));
         let len = db.read().len();
@@ -142,13 +121,6 @@ impl Loader {
         }
         self.store.settings.added_databases = (last + 1).saturating_sub(DATABASES_DEFAULT);
         self.store
-    }
-
-    fn end_batch(&mut self) {
-        let list = self.list.take().map(|list| Collection::List(list.finish()));
-        if let Some(collection) = list.or_else(|| self.batch.take()) {
-            self.value = Some(Value::Collection(collection));
-        }
     }
 
     fn next_entry(&mut self) {

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::backoff::Backoff;
 use crate::kv::apply::scripts::effects::Effects;
+use crate::kv::commands::import::ImportKeys;
 use crate::kv::commands::strings::counters::Increment;
 use crate::kv::keyspace::Record;
 use crate::kv::ops::budget::LOOKUP_BYTES;
@@ -68,7 +69,10 @@ impl Estimate {
                 self.fixed = self.fixed.saturating_add(work);
                 work
             }
-            Expansion::None => op_bytes as u64 * ARGUMENT_BYTE_WORK,
+            Expansion::None => match write.as_op::<ImportKeys>() {
+                Some(import) => import.elements.saturating_mul(ELEMENT_WORK),
+                None => op_bytes as u64 * ARGUMENT_BYTE_WORK,
+            },
         };
         let moved = (cost.source_bytes as u64).saturating_mul(STORED_BYTE_WORK);
         let (work, added) = match (cost.source, op) {

@@ -1,15 +1,21 @@
-//! `IMPORT`, with which `raftline import` takes and releases ownership of the cluster. See `state::import`.
+//! `IMPORT`, with which `raftline import` writes many keys at once, and takes and releases ownership of the cluster.
+//! See `state::import`.
 
 use super::prelude::*;
 use super::sessions::{DEFAULT_TTL_MS, OpenSession};
+use crate::base::limits::IMPORTED_MAX_BYTES;
 use crate::base::words::counted;
+use crate::kv::rdb::{self, Clock};
 use crate::kv::state::ownership::Access;
-use crate::kv::{Import, LIFE_MAX_MS, Store};
+use crate::kv::types::value::Value;
+use crate::kv::{Import, LIFE_MAX_MS, Moment, Store};
 
 impl<A: Parsed> CommandSpec<A> {
     pub(super) const IMPORT: &'static [Self] = &[spec("IMPORT", -2, WRITE, &[])
-        .syntax("BEGIN|RESUME|RESET|COPYING|COPIED|END|HELP")
-        .summary("reserves writing for one session, as raftline import --follow does; see HELP IMPORT")
+        .syntax("BEGIN|RESUME|RESET|COPYING|COPIED|END|KEYS|HELP")
+        .summary(
+            "writes encoded keys, or reserves writing for one session, for raftline import; see HELP IMPORT",
+        )
         .subcommands(Self::IMPORT_SUBCOMMANDS)];
 
     const IMPORT_SUBCOMMANDS: &'static [Self] = &[
@@ -33,6 +39,18 @@ impl<A: Parsed> CommandSpec<A> {
         subcommand("END", 2)
             .summary("under that session's SEQ, lets all clients write again")
             .parser(|_| write(EndImport {})),
+        spec(
+            "KEYS",
+            -4,
+            DENY_OOM | DANGEROUS | NO_SCRIPT | OPTIONAL_KEYS,
+            &[Key::Overwrite.rest(4)],
+        )
+        .denied_with(&["RESTORE"])
+        .syntax("NX|REPLACE values [key …]")
+        .summary(
+            "creates the keys from their encoded values; returns the positions of those that NX has skipped",
+        )
+        .parser(import_keys),
         Self::HELP,
     ];
 }
@@ -45,8 +63,74 @@ operations! {
         207 => V4("IMPORT") MarkCopy { is_complete: bool }
             in Scope::Everything, CONFLICTS_WITH_IMPORT | when(!is_complete, ONLY_REMOVES);
         208 => V4("IMPORT") EndImport {} in Scope::Everything, CONFLICTS_WITH_IMPORT | ONLY_REMOVES;
+        // `values` is a series, as `rdb` defines it, and the numbers are its `SeriesSize`.
+        229 => V9("IMPORT KEYS") ImportKeys {
+            keys: Vec<Bytes>, replace: bool, elements: u64, bytes: u64, values: Bytes
+        } in Scope::Keys(keys);
     }
     reads {}
+}
+
+fn import_keys<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
+    let (replace, values, keys) = (args.is(2, "REPLACE"), args.owned(3), args.rest(4));
+    if !replace && !args.is(2, "NX") {
+        return Err(args.syntax(2));
+    }
+    if values.len() > IMPORTED_MAX_BYTES {
+        let kib = IMPORTED_MAX_BYTES >> 10;
+        return Err(err(format!(
+            "the values of IMPORT KEYS exceed {kib} KiB; nothing was done"
+        )));
+    }
+    let size = rdb::measure_series(&values)?;
+    if size.values != keys.len() {
+        let (keys, values) = (counted(keys.len(), "key"), counted(size.values, "value"));
+        return Err(err(format!(
+            "IMPORT KEYS has {keys}, but {values}; nothing was done"
+        )));
+    }
+    write(ImportKeys {
+        keys,
+        replace,
+        elements: size.elements,
+        bytes: size.bytes,
+        values,
+    })
+}
+
+impl WriteOp for ImportKeys {
+    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+        let names: usize = self.keys.iter().map(Bytes::len).sum();
+        let bytes = usize::try_from(self.bytes).unwrap_or(usize::MAX);
+        Cost::new(bytes.saturating_add(names), bytes)
+    }
+
+    fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
+        let values = rdb::restore_series(&self.values, Clock::of(db.read().store()), budget)?;
+        let mut skipped = Vec::new();
+        for (position, (key, (value, unix_ms))) in self.keys.iter().zip(values).enumerate() {
+            if db.get_for_write(key).is_some() && !self.replace {
+                skipped.push(integer(position));
+                continue;
+            }
+            let at_ms = unix_ms.and_then(|unix_ms| db.read().resolve(Moment::At(unix_ms)));
+            match (at_ms.map(|at_ms| db.read().future_expiry(at_ms)), value) {
+                (Some(None), _) => db.delete(key),
+                (expiry, Value::String(string)) => {
+                    db.put(key, &string, Lifetime::until(expiry.flatten()));
+                    db.notify(EventClass::String, "set", key);
+                    if expiry.is_some() {
+                        db.notify(EventClass::Generic, "expire", key);
+                    }
+                }
+                (expiry, value) => {
+                    db.put_value(key, value, Lifetime::until(expiry.flatten()));
+                    db.notify(EventClass::Generic, "restore", key);
+                }
+            }
+        }
+        Ok(Reply::List(skipped))
+    }
 }
 
 /// Opens the session that owns the cluster, and closes that of the previous owner, which can then never write again.

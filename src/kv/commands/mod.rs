@@ -25,7 +25,7 @@ pub(super) mod generic;
 pub(super) mod hash_expiry;
 mod hashes;
 mod hyperloglogs;
-mod import;
+pub(super) mod import;
 pub(super) mod key_spec;
 pub(super) mod leases;
 pub(super) mod legacy;

@@ -35,7 +35,7 @@ pub fn payloads(data: &[u8]) {
 
 fn restored(payload: &[u8], budget: &mut Budget) -> Option<Store> {
     let mut store = Store::new();
-    let value = restore(payload, Clock::of(&store), budget).ok()?;
+    let value = restore(payload, false, Clock::of(&store), budget).ok()?;
     store.settings.level = FeatureLevel::LATEST;
     store.begin_entry(1, 0);
     store

@@ -2,7 +2,10 @@
 //!
 //! ```text
 //! payload    type u8 │ value │ RDB version u16 │ CRC-64 of all that precedes it
+//! series     for each value: perhaps 252 and its expiry i64 │ type u8 │ value
 //! ```
+//!
+//! A series is what `IMPORT KEYS` carries. It has no streams, TTLs of fields, containers or compressed strings.
 //!
 //! `primitives` has the lengths and strings, and `packed` the containers that Redis nests in a string. `read` turns
 //! every encoding of a value into a series of items, from which `restore` computes its size or builds it. `read_file`
@@ -36,7 +39,7 @@ pub(super) use dump::dump;
 pub(crate) use primitives::{put_length, put_string};
 pub(crate) use properties::{PROPERTY_PREFIX, USERS_PROPERTY, state_properties};
 pub(crate) use read_file::{FileEvent, file_version, read_file};
-pub(super) use restore::{extend, measure, restore};
+pub(super) use restore::{ValueBuilder, measure, measure_series, restore, restore_series};
 pub(crate) use stamp::{Stamp, file_target, put_end};
 pub(crate) use trailer::{CRC, VALKEY_VERSION, seal};
 pub(crate) use write::{Dialect, Format, put_scored};

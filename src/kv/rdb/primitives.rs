@@ -108,17 +108,35 @@ fn truncated() -> Error {
 pub(in crate::kv) struct Reader<'a, 'b> {
     pub(super) input: Source<'a>,
     pub(super) budget: &'b mut Budget,
+    /// Whether strings must be stored as they are, so that the input bounds their size.
+    is_plain: bool,
 }
 
 impl<'a, 'b> Reader<'a, 'b> {
     pub(in crate::kv) fn new(input: &'a [u8], budget: &'b mut Budget) -> Self {
-        let input = Source::Payload(Input(input));
-        Reader { input, budget }
+        let (input, is_plain) = (Source::Payload(Input(input)), false);
+        Reader {
+            input,
+            budget,
+            is_plain,
+        }
+    }
+
+    /// Rejects compressed strings, and those that are stored as integers.
+    pub(super) fn plain(input: &'a [u8], budget: &'b mut Budget) -> Self {
+        Reader {
+            is_plain: true,
+            ..Reader::new(input, budget)
+        }
     }
 
     pub(super) fn of_file(feed: Feed<'a>, budget: &'b mut Budget) -> Self {
-        let input = Source::File(feed);
-        Reader { input, budget }
+        let (input, is_plain) = (Source::File(feed), false);
+        Reader {
+            input,
+            budget,
+            is_plain,
+        }
     }
 
     pub(in crate::kv) fn is_empty(&self) -> bool {
@@ -144,13 +162,23 @@ impl<'a, 'b> Reader<'a, 'b> {
         })
     }
 
+    #[inline]
     pub(in crate::kv) fn string(&mut self) -> Result<Cow<'a, [u8]>, Error> {
+        // Most strings are short.
+        if let Source::Payload(Input(input)) = &mut self.input
+            && let [length @ 0..0x40, rest @ ..] = *input
+            && let Some((string, rest)) = rest.split_at_checked((*length).into())
+        {
+            *input = rest;
+            return Ok(Cow::Borrowed(string));
+        }
         self.string_up_to(u64::MAX).map(Option::unwrap_or_default)
     }
 
     /// Skips a string that is longer than `max_bytes`, without holding it.
     pub(super) fn string_up_to(&mut self, max_bytes: u64) -> Result<Option<Cow<'a, [u8]>>, Error> {
         let (compressed, length) = match self.byte()? {
+            0xc0.. if self.is_plain => return Err(bad("a string is compressed")),
             first @ 0xc0..=0xc2 => return Ok(Some(decimal(self.input.signed(1 << (first & 3))?))),
             0xc3 => (Some(self.length()?), self.length()?),
             first => (None, self.length_from(first)?),

@@ -3,77 +3,200 @@
 use bytes::Bytes;
 
 use super::primitives::{BYTE_WORK, Reader};
-use super::{Clock, Item, bad, ensure, read, trailer};
+use super::{Clock, Item, bad, encoding, ensure, opcode, read, trailer};
 use crate::kv::types::batch::Batch;
 use crate::kv::types::stream::{CONSUMER_BYTES, DELIVERY_BYTES, GROUP_BYTES, Group, STREAM_BYTES, Stream};
 use crate::kv::types::value::Value;
-use crate::kv::types::{Collection, ELEMENT_BYTES, Table};
+use crate::kv::types::{Collection, ELEMENT_BYTES, ListBuilder, Table};
 use crate::kv::{Budget, Code, Error, Score};
 
 /// Redis rejects a payload with a later expiry, which Valkey can write. It is in the year 10889.
 const FIELD_EXPIRY_MAX_MS: i64 = (1 << 48) - 1;
 
+const EMPTY: &str = "the collection is empty";
+
 /// Returns the size of the value for `max_memory`, without building it; for a stream, an upper bound. It pays as much
 /// as [`restore`], and fails in the same way, except that it does not compare items with each other.
 pub(in crate::kv) fn measure(payload: &[u8], budget: &mut Budget) -> Result<usize, Error> {
     let mut bytes = 0;
-    read_payload(payload, budget, |item, budget| {
+    read_payload(payload, trailer::open, budget, |item, budget| {
         item.pay(budget).map(|()| bytes += item.bytes())
     })?;
     Ok(bytes)
 }
 
-/// Fields whose expiry has passed are kept, and are then due.
-pub(in crate::kv) fn restore(payload: &[u8], clock: Clock, budget: &mut Budget) -> Result<Value, Error> {
-    let (mut string, mut collection, mut batch) = (Bytes::new(), None, Batch::default());
-    read_payload(payload, budget, |item, budget| {
-        item.pay(budget)?;
-        if let Item::String(value) = item {
-            string = Bytes::copy_from_slice(value);
-        } else if collection.is_none() && !batch.push(item) {
-            collection = batch.take().or_else(|| Collection::empty(item.kind()));
-        }
-        collection
-            .as_mut()
-            .map_or(Ok(()), |collection| add(collection, item, clock))
+/// Fields whose expiry has passed are kept, and are then due. If the payload `is_measured`, its checksum is known to be
+/// right.
+pub(in crate::kv) fn restore(
+    payload: &[u8],
+    is_measured: bool,
+    clock: Clock,
+    budget: &mut Budget,
+) -> Result<Value, Error> {
+    let mut builder = ValueBuilder::default();
+    let open: Opener = if is_measured {
+        trailer::split
+    } else {
+        trailer::open
+    };
+    read_payload(payload, open, budget, |item, budget| {
+        builder.add(item, clock, budget)
     })?;
-    Ok(match collection.or_else(|| batch.take()) {
-        Some(collection) => Value::Collection(collection),
-        None => Value::String(string),
-    })
+    builder.take().ok_or_else(|| bad(EMPTY))
 }
 
-/// Adds an item of a file to the value of the items before it. Only each item's length is limited.
-pub(in crate::kv) fn extend(value: &mut Option<Value>, item: Item<'_>, clock: Clock) -> Result<(), Error> {
-    item.pay(&mut Budget::unlimited())?;
-    if value.is_none() {
-        *value = Collection::empty(item.kind()).map(Value::Collection);
-    }
-    match (&mut *value, item) {
-        (None, Item::String(string)) => *value = Some(Value::String(Box::<[u8]>::from(string).into())),
-        (Some(Value::Collection(collection)), item) => add(collection, &item, clock)?,
-        _ => return Err(bad("the value has several types")),
-    }
-    Ok(())
+/// The size of a [series](super) of values.
+#[derive(Default)]
+pub(in crate::kv) struct SeriesSize {
+    pub(in crate::kv) values: usize,
+    /// A string has one.
+    pub(in crate::kv) elements: u64,
+    /// For `max_memory`.
+    pub(in crate::kv) bytes: u64,
 }
+
+/// Like [`measure`], for a series.
+pub(in crate::kv) fn measure_series(series: &[u8]) -> Result<SeriesSize, Error> {
+    let (mut size, mut budget) = (SeriesSize::default(), Budget::unlimited());
+    let reader = &mut Reader::plain(series, &mut budget);
+    while !reader.is_empty() {
+        read_next(reader, |item, _| {
+            size.elements += 1;
+            size.bytes += item.bytes() as u64;
+            Ok(())
+        })?;
+        size.values += 1;
+    }
+    Ok(size)
+}
+
+/// Returns the values of a series with their expiries in Unix time. A string is a slice of the series. Of a repeated
+/// field or member, the last counts.
+pub(in crate::kv) fn restore_series(
+    series: &Bytes,
+    clock: Clock,
+    budget: &mut Budget,
+) -> Result<Vec<(Value, Option<i64>)>, Error> {
+    let (mut values, mut builder) = (Vec::new(), ValueBuilder::default());
+    let reader = &mut Reader::plain(series, budget);
+    while !reader.is_empty() {
+        let expiry = read_next(reader, |item, budget| {
+            item.pay(budget)?;
+            match item {
+                Item::String(value) => builder.string = Some(series.slice_ref(value)),
+                item => _ = builder.push(item, clock)?,
+            }
+            Ok(())
+        })?;
+        values.push((builder.take().ok_or_else(|| bad(EMPTY))?, expiry));
+    }
+    Ok(values)
+}
+
+/// Makes one value after another of their items.
+#[derive(Default)]
+pub(in crate::kv) struct ValueBuilder {
+    string: Option<Bytes>,
+    /// The first items of a collection.
+    batch: Batch,
+    /// Replaces the batch once that has rejected an item.
+    collection: Option<Collection>,
+    /// The same for a list.
+    list: Option<ListBuilder>,
+}
+
+impl ValueBuilder {
+    /// Fails for a repeated field or member.
+    pub(in crate::kv) fn add(
+        &mut self,
+        item: &Item<'_>,
+        clock: Clock,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
+        item.pay(budget)?;
+        match item {
+            Item::String(value) => self.string = Some(Bytes::copy_from_slice(value)),
+            item => ensure(self.push(item, clock)?, "a member or field occurs twice")?,
+        }
+        Ok(())
+    }
+
+    /// Adds an item of a collection. Returns whether it is new.
+    fn push(&mut self, item: &Item<'_>, clock: Clock) -> Result<bool, Error> {
+        if self.collection.is_none() && self.list.is_none() && !self.batch.push(item) {
+            match self.batch.take().or_else(|| Collection::empty(item.kind())) {
+                Some(Collection::List(first)) => {
+                    let list = self.list.insert(ListBuilder::default());
+                    first
+                        .range(0..first.len())
+                        .for_each(|element| list.push(&element));
+                }
+                other => self.collection = other,
+            }
+        }
+        if let (Some(list), Item::ListElement(element)) = (&mut self.list, item) {
+            list.push(element);
+        }
+        (self.collection.as_mut()).map_or(Ok(true), |collection| add(collection, item, clock))
+    }
+
+    /// Empties it. Returns `None` if it has had no item.
+    pub(in crate::kv) fn take(&mut self) -> Option<Value> {
+        let list = self.list.take().map(|list| Collection::List(list.finish()));
+        let collection = list
+            .or_else(|| self.collection.take())
+            .or_else(|| self.batch.take());
+        collection
+            .map(Value::Collection)
+            .or(self.string.take().map(Value::String))
+    }
+}
+
+type Opener = fn(&[u8]) -> Option<(&[u8], u16)>;
 
 fn read_payload(
     payload: &[u8],
+    open: Opener,
     budget: &mut Budget,
-    mut sink: impl FnMut(&Item<'_>, &mut Budget) -> Result<(), Error>,
+    sink: impl FnMut(&Item<'_>, &mut Budget) -> Result<(), Error>,
 ) -> Result<(), Error> {
     budget.spend(payload.len() * BYTE_WORK)?;
     let wrong = || Error::new(Code::Err, "DUMP payload version or checksum are wrong");
-    let opened = trailer::open(payload).filter(|(_, version)| trailer::logged(*version) == *version);
+    let opened = open(payload).filter(|(_, version)| trailer::logged(*version) == *version);
     let (body, version) = opened.ok_or_else(wrong)?;
-    let (reader, mut has_items) = (&mut Reader::new(body, budget), false);
+    let reader = &mut Reader::new(body, budget);
     let type_byte = reader.byte()?;
+    read_value(reader, type_byte, version, sink)?;
+    ensure(reader.is_empty(), "bytes follow the value")
+}
+
+/// Reads the next value of a series, and returns its expiry.
+fn read_next(
+    reader: &mut Reader,
+    sink: impl FnMut(&Item<'_>, &mut Budget) -> Result<(), Error>,
+) -> Result<Option<i64>, Error> {
+    use encoding::{HASH, LIST, SET, STRING, ZSET};
+    let (expiry, type_byte) = match reader.byte()? {
+        opcode::EXPIRY => (Some(reader.input.signed(8)?), reader.byte()?),
+        type_byte => (None, type_byte),
+    };
+    let is_plain = matches!(type_byte, STRING | LIST | SET | HASH | ZSET);
+    ensure(is_plain, "a value has no plain encoding")?;
+    read_value(reader, type_byte, 0, sink).map(|()| expiry)
+}
+
+fn read_value(
+    reader: &mut Reader,
+    type_byte: u8,
+    version: u16,
+    mut sink: impl FnMut(&Item<'_>, &mut Budget) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut has_items = false;
     read::value(reader, type_byte, version, &mut |item, budget| {
         has_items = true;
         sink(&item, budget)
     })?;
-    ensure(has_items, "the collection is empty")?;
-    ensure(reader.is_empty(), "bytes follow the value")
+    ensure(has_items, EMPTY)
 }
 
 impl Item<'_> {
@@ -129,13 +252,9 @@ impl Item<'_> {
     }
 }
 
-fn add(collection: &mut Collection, item: &Item<'_>, clock: Clock) -> Result<(), Error> {
-    let is_new = match (collection, item) {
-        (Collection::List(list), Item::ListElement(element)) => {
-            let end = list.len();
-            list.insert(end, element);
-            true
-        }
+/// Returns whether the item is new.
+fn add(collection: &mut Collection, item: &Item<'_>, clock: Clock) -> Result<bool, Error> {
+    Ok(match (collection, item) {
         (Collection::Set(set), Item::SetMember(member)) => set.insert(member, &[]),
         (Collection::SortedSet(set), Item::ScoredMember(member, score)) => set.insert(member, *score),
         (Collection::Hash(hash), Item::Field(name, value, None)) => hash.insert(name, value),
@@ -145,10 +264,9 @@ fn add(collection: &mut Collection, item: &Item<'_>, clock: Clock) -> Result<(),
             hash.set_expiry(name, Some(at_ms.max(1)));
             is_new
         }
-        (Collection::Stream(stream), _) => return add_to_stream(stream, item, clock),
+        (Collection::Stream(stream), _) => add_to_stream(stream, item, clock).map(|()| true)?,
         _ => return Err(bad("the value has several types")),
-    };
-    ensure(is_new, "a member or field occurs twice")
+    })
 }
 
 fn add_to_stream(stream: &mut Stream, item: &Item<'_>, clock: Clock) -> Result<(), Error> {

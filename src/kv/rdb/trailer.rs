@@ -29,9 +29,14 @@ pub(crate) fn seal(mut body: Vec<u8>, version: u16) -> Bytes {
 /// Returns what precedes the trailer, and the version. Returns `None` for a wrong checksum or an impossible version.
 pub(in crate::kv) fn open(payload: &[u8]) -> Option<(&[u8], u16)> {
     let (covered, sum) = payload.split_last_chunk()?;
-    let (body, version) = covered.split_last_chunk()?;
-    let version = u16::from_le_bytes(*version);
-    (version <= VERSION_MAX && CRC.checksum(covered) == u64::from_le_bytes(*sum)).then_some((body, version))
+    split(payload).filter(|_| CRC.checksum(covered) == u64::from_le_bytes(*sum))
+}
+
+/// Like [`open`], but ignores the checksum.
+pub(super) fn split(payload: &[u8]) -> Option<(&[u8], u16)> {
+    let (body, &[low, high, ..]) = payload.split_last_chunk::<TRAILER_BYTES>()?;
+    let version = u16::from_le_bytes([low, high]);
+    (version <= VERSION_MAX).then_some((body, version))
 }
 
 /// The version with which the log carries a payload of this one.

@@ -2,14 +2,14 @@
 
 use std::num::NonZeroU64;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use crate::kv::keyspace::Lifetime;
 use crate::kv::types::stream::PartDecoder;
 use crate::kv::types::{Item, ValueType, decode_entry};
 use crate::kv::{DbIndex, Score, Store};
 
-/// A key is its `Start`, its items and an `End`. All times are Unix times.
+/// A key is its `Start`, its content and an `End`. All times are Unix times. The strings are slices of a chunk.
 #[derive(Debug)]
 pub(crate) enum Content {
     Start {
@@ -19,7 +19,13 @@ pub(crate) enum Content {
         expires_at_ms: Option<u64>,
         is_leased: bool,
     },
-    Item(Item<'static>),
+    /// A string, an element of a list or a member of a set.
+    Element(Bytes),
+    /// A name, a value and an expiry.
+    Field(Bytes, Bytes, Option<u64>),
+    ScoredMember(Bytes, Score),
+    /// A part of a stream. Few keys have any, and it is large.
+    Item(Box<Item<'static>>),
     End,
 }
 
@@ -32,7 +38,7 @@ pub(super) struct Listing {
     /// The type of the current key, unless it has expired.
     kind: Option<ValueType>,
     /// The last field of a hash, whose expiry may be the next element.
-    field: Option<(Vec<u8>, Vec<u8>)>,
+    field: Option<(Bytes, Bytes)>,
     stream: PartDecoder,
 }
 
@@ -56,43 +62,38 @@ impl Listing {
         let unix_ms = |time_ms| i64::try_from(store.unix_ms(time_ms)).unwrap_or(i64::MAX);
         match self.kind {
             None => {}
-            Some(ValueType::String) => self.add(Item::String(Vec::from(element).into())),
-            Some(ValueType::List) => self.add(Item::ListElement(Vec::from(element).into())),
-            Some(ValueType::Set) => self.add(Item::SetMember(decode_entry(&element)?.0.to_vec().into())),
+            Some(ValueType::String | ValueType::List) => self.contents.push(Content::Element(element)),
+            Some(ValueType::Set) => self.contents.push(Content::Element(split_entry(element)?.0)),
             Some(ValueType::SortedSet) => {
-                let (name, score) = decode_entry(&element)?;
-                self.add(Item::ScoredMember(
-                    name.to_vec().into(),
-                    Score::from_bytes(score)?,
-                ));
+                let (name, score) = split_entry(element)?;
+                self.contents
+                    .push(Content::ScoredMember(name, Score::from_bytes(&score)?));
             }
             Some(ValueType::Hash) => {
-                let (name, value) = decode_entry(&element)?;
+                let (name, value) = split_entry(element)?;
                 if let Some((name, field_value)) = self.field.take_if(|(last, _)| *last == name) {
-                    let at_ms = u64::from_be_bytes(value.try_into().ok()?);
+                    let at_ms = u64::from_be_bytes((*value).try_into().ok()?);
                     if at_ms > store.time_ms() {
-                        self.add(Item::Field(name.into(), field_value.into(), Some(unix_ms(at_ms))));
+                        let expiry = Some(unix_ms(at_ms).unsigned_abs());
+                        self.contents.push(Content::Field(name, field_value, expiry));
                     }
                 } else {
                     self.end_field();
-                    self.field = Some((name.to_vec(), value.to_vec()));
+                    self.field = Some((name, value));
                 }
             }
             Some(ValueType::Stream) => {
                 let items = self.stream.decode(&element, unix_ms)?;
-                self.contents.extend(items.into_iter().map(Content::Item));
+                self.contents
+                    .extend(items.into_iter().map(|item| Content::Item(item.into())));
             }
         }
         Some(())
     }
 
-    fn add(&mut self, item: Item<'static>) {
-        self.contents.push(Content::Item(item));
-    }
-
     fn end_field(&mut self) {
         if let Some((name, value)) = self.field.take() {
-            self.add(Item::Field(name.into(), value.into(), None));
+            self.contents.push(Content::Field(name, value, None));
         }
     }
 
@@ -101,4 +102,11 @@ impl Listing {
         self.keys += 1;
         self.contents.extend(self.kind.take().map(|_| Content::End));
     }
+}
+
+/// See [`decode_entry`].
+fn split_entry(mut entry: Bytes) -> Option<(Bytes, Bytes)> {
+    let (name_bytes, value_bytes) = decode_entry(&entry).map(|(name, value)| (name.len(), value.len()))?;
+    entry.advance(entry.len() - name_bytes - value_bytes);
+    Some((entry.split_to(name_bytes), entry))
 }

@@ -203,9 +203,10 @@ impl Restore {
         self.store.memory_bytes()
     }
 
-    pub(crate) fn take_contents(&mut self) -> Vec<Content> {
-        let contents = self.listing.as_mut().map(|listing| &mut listing.contents);
-        contents.map(std::mem::take).unwrap_or_default()
+    pub(crate) fn take_contents(&mut self) -> impl Iterator<Item = Content> {
+        self.listing
+            .iter_mut()
+            .flat_map(|listing| listing.contents.drain(..))
     }
 
     /// The cluster ID and the number of keys that the first chunk declares.

@@ -1,6 +1,7 @@
 //! Encodes a view in chunks.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::iter::Peekable;
 use std::num::NonZeroU64;
 
@@ -97,6 +98,7 @@ impl View {
                 .chain(self.setting_items())
                 .chain(records)
                 .peekable(),
+            elements: VecDeque::new(),
             kind,
             value: Cow::default(),
             written: 0,
@@ -109,7 +111,10 @@ impl View {
 fn database(db: &Database, kind: u8) -> impl Iterator<Item = Item<'_>> + Send {
     let start = (db.index != DbIndex::ZERO || db.swapped_at > 0).then_some(Item::Database(db));
     let records = db.map.iter().flat_map(move |(key, record)| {
-        std::iter::once(Item::Record(kind, key, record)).chain(contents(record).into_iter().flatten())
+        let packed = record.collection().filter(|collection| collection.is_packed());
+        let mut first = [Some(Item::Record(kind, key, record)), packed.map(Item::Packed)].into_iter();
+        let mut rest = if packed.is_some() { None } else { contents(record) };
+        std::iter::from_fn(move || first.next().flatten().or_else(|| rest.as_mut()?.next()))
     });
     start.into_iter().chain(records)
 }
@@ -179,6 +184,8 @@ enum Item<'a> {
     /// With the kind of its chunk.
     Record(u8, &'a Key, &'a Record),
     Element(Cow<'a, [u8]>),
+    /// All elements of a packed collection.
+    Packed(&'a Collection),
     /// An element of a stream.
     Part(Part<'a>),
     /// The next bytes of the last record's value.
@@ -213,7 +220,7 @@ impl<'a> Item<'a> {
             Item::DatabaseCount(_) => DATABASE_COUNT,
             Item::Database(_) => DATABASE,
             Item::Record(kind, ..) => *kind,
-            Item::Element(_) | Item::Part(_) | Item::Block(_) => TYPED_RECORDS,
+            Item::Element(_) | Item::Packed(_) | Item::Part(_) | Item::Block(_) => TYPED_RECORDS,
         }
     }
 
@@ -281,12 +288,10 @@ impl<'a> Item<'a> {
             Item::Shard(shard) => put_setting(out, shard),
             Item::Import(import) => put_setting(out, import),
             Item::DatabaseCount(added) => put_setting(out, &u64::from(*added)),
-            Item::Database(db) => {
-                put_numbers(out, [db.index.get().into(), db.swapped_at]);
-                &[]
-            }
+            Item::Database(db) => put_setting(out, &(u64::from(db.index.get()), db.swapped_at)),
             Item::Block(block) => block,
             Item::Element(element) => put_setting(out, &(element.len() as u64)),
+            Item::Packed(collection) => put_packed(out, collection),
             Item::Delivery(bytes) => put_setting(out, &(bytes.len() as u64)),
             Item::Roster(bytes)
             | Item::Split(bytes)
@@ -320,6 +325,25 @@ fn put_record<'a>(out: &mut Vec<u8>, kind: u8, key: &Key, record: &'a Record) ->
     bytes
 }
 
+/// Writes what an [`Item::Element`] for each element would, and at most [`Collection::bytes`].
+fn put_packed(out: &mut Vec<u8>, collection: &Collection) -> &'static [u8] {
+    let table = match collection {
+        Collection::Hash(table) | Collection::Set(table) => table,
+        Collection::SortedSet(set) => set.table(),
+        Collection::List(_) | Collection::Stream(_) => {
+            collection.encoded().for_each(|element| put_bytes(out, &element));
+            return &[];
+        }
+    };
+    for (name, value) in table.iter() {
+        put_number(out, (1 + name.len() + value.len()) as u64);
+        out.push(name.len() as u8);
+        out.extend_from_slice(&name);
+        out.extend_from_slice(&value);
+    }
+    &[]
+}
+
 fn put_pop<'a>(out: &mut Vec<u8>, id: PopId, pop: &'a Pop, level: FeatureLevel) -> &'a [u8] {
     let (index, position) = split_pop_id(id);
     put_numbers(out, [index, position, pop.db.get().into(), pop.deadline_ms]);
@@ -344,6 +368,8 @@ struct Chunks<'a, I: Iterator> {
     head: Option<Bytes>,
     level: FeatureLevel,
     items: Peekable<I>,
+    /// The rest of a packed collection that may not fit into one chunk.
+    elements: VecDeque<Cow<'a, [u8]>>,
     /// The kind of the last chunk.
     kind: u8,
     /// The last value, and how much of it fitted.
@@ -360,7 +386,7 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
         if let Some(head) = self.head.take() {
             return Some(head);
         }
-        if self.written == self.value.len() {
+        if self.written == self.value.len() && self.elements.is_empty() {
             self.kind = self.items.peek()?.kind();
         }
         let mut out = Vec::with_capacity(self.full_bytes + RECORD_HEAD_MAX_BYTES);
@@ -373,12 +399,17 @@ impl<'a, I: Iterator<Item = Item<'a>>> Iterator for Chunks<'a, I> {
             if out.len() >= self.full_bytes {
                 break;
             }
-            let Some(item) = self
-                .items
-                .next_if(|item| item.kind() == self.kind && item.fits_after(out.len()))
-            else {
+            let fits = |item: &Item<'_>| item.kind() == self.kind && item.fits_after(out.len());
+            let element = self.elements.pop_front().map(Item::Element);
+            let Some(item) = element.or_else(|| self.items.next_if(fits)) else {
                 break;
             };
+            if let Item::Packed(collection) = item
+                && out.len() + collection.bytes() > self.full_bytes
+            {
+                self.elements.extend(collection.encoded());
+                continue;
+            }
             let value = item.put(&mut out, self.level);
             self.value = match item {
                 Item::Element(element) => element,

@@ -7,6 +7,7 @@
 
 use super::store::footprint;
 use crate::base::defragment::size_class;
+use crate::kv::types::batch::Batch;
 use crate::kv::types::stream::{CONSUMER_BYTES, DELIVERY_BYTES, GROUP_BYTES, STREAM_BYTES};
 use crate::kv::types::{Collection, Item, ValueType};
 
@@ -16,6 +17,8 @@ const HEADER_BYTES: usize = 16;
 /// The memory of a part of a value.
 #[derive(Default)]
 pub(crate) struct MemoryEstimate {
+    /// The first items of the collection.
+    batch: Batch,
     collection: Option<Collection>,
     other_bytes: usize,
 }
@@ -34,7 +37,10 @@ impl MemoryEstimate {
     /// Adds an item. A part need not contain the group of a consumer or a pending entry.
     pub(crate) fn add(&mut self, item: &Item<'_>) {
         if self.collection.is_none() {
-            self.collection = Collection::empty(item.kind());
+            if self.batch.push(item) {
+                return;
+            }
+            self.collection = self.batch.take().or_else(|| Collection::empty(item.kind()));
         }
         match (&mut self.collection, item) {
             (_, Item::String(string)) => self.other_bytes += string_bytes(string),
@@ -57,7 +63,7 @@ impl MemoryEstimate {
         }
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(mut self) -> u64 {
         let of_collection = |collection: &Collection| {
             let bytes = collection.bytes() + collection.index_bytes();
             match collection {
@@ -68,7 +74,8 @@ impl MemoryEstimate {
                 _ => bytes,
             }
         };
-        (self.collection.as_ref().map_or(0, of_collection) + self.other_bytes) as u64
+        let collection = self.collection.or_else(|| self.batch.take());
+        (collection.as_ref().map_or(0, of_collection) + self.other_bytes) as u64
     }
 }
 

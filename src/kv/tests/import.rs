@@ -1,7 +1,10 @@
-//! Ownership of the cluster by an import.
+//! The keys that an import writes, and its ownership of the cluster.
+
+use bytes::Bytes;
 
 use crate::kv::{
-    Code, Dedup, Draft, FeatureLevel, Import, LogEntry, Mutation, Reply, Restore, Store, User, Write,
+    Code, Dedup, Draft, FeatureLevel, Import, LogEntry, Mutation, Reply, Restore, Statement, Store, User,
+    Write,
 };
 
 fn apply(store: &mut Store, write: Write) -> Reply {
@@ -127,4 +130,77 @@ fn snapshots_and_the_hash_cover_the_import() {
     }
     assert_eq!(whole.finish().unwrap().import(), store.import());
     assert!(without.finish().is_err());
+}
+
+fn import_keys(mode: &str, values: &[u8], keys: &str) -> Result<Write, String> {
+    let head = [b"IMPORT", &b"KEYS"[..], mode.as_bytes(), values].into_iter();
+    let argv = head.chain(keys.split_whitespace().map(str::as_bytes));
+    match Statement::parse(&argv.map(Bytes::copy_from_slice).collect()).unwrap() {
+        Ok(statement) => Ok(Write::new(statement.mutation().unwrap().clone(), None)),
+        Err(error) => Err(error.text.into()),
+    }
+}
+
+#[test]
+fn imported_keys_equal_those_of_ordinary_commands() {
+    let (score, later) = (1.5_f64.to_le_bytes(), 5000_i64.to_le_bytes());
+    let values = [
+        &b"\x00\x01v"[..],
+        &[&b"\xfc"[..], &later, b"\x01\x02\x01a\x01a"].concat(),
+        b"\x02\x03\x01a\x01b\x01a",
+        b"\x04\x03\x01f\x011\x01g\x00\x01f\x012",
+        &[&b"\x05\x02\x01m"[..], &[0; 8], b"\x01m", &score].concat(),
+        b"\xfc\x01\0\0\0\0\0\0\0\x00\x01v",
+    ];
+    let commands = "SET s v; RPUSH l a a; PEXPIREAT l 5000; SADD set a b; HSET h f 2 g ; ZADD z 1.5 m";
+    for (mode, skipped, rest) in [
+        (
+            "NX",
+            &[0, 5][..],
+            commands.trim_start_matches("SET s v; ").to_owned(),
+        ),
+        ("REPLACE", &[], format!("{commands}; DEL past")),
+    ] {
+        let [imported, expected] = &mut [(); 2].map(|()| Store::at_latest_level());
+        run(imported, "RPUSH s old; SET past old");
+        run(expected, "RPUSH s old; SET past old");
+        let write = import_keys(mode, &values.concat(), "s l set h z past").unwrap();
+        let (before, growth) = (imported.bytes(), write.cost(imported, false).growth);
+        let skipped = Reply::List(skipped.iter().copied().map(Reply::Integer).collect());
+        assert_eq!(apply(imported, write), skipped);
+        run(expected, &rest);
+        assert_eq!(imported.hash(), expected.hash(), "{mode}");
+        assert!(imported.bytes() <= before + growth as u64);
+        imported.check_keys();
+    }
+}
+
+#[test]
+fn invalid_values_are_rejected_before_any_key_is_written() {
+    for (values, keys, reason) in [
+        (&b"\x00\x01v"[..], "a b", "2 keys, but 1 value"),
+        (b"\x00\x01v\x00\x02v", "a b", "truncated"),
+        (b"\x00\xc3\x02\x01\x00v", "a", "compressed"),
+        (b"\x01\x00", "a", "empty"),
+        (b"\x0b\x00", "a", "no plain encoding"),
+        (
+            b"\x05\x01\x00\xff\xff\xff\xff\xff\xff\xff\xff",
+            "a",
+            "not a number",
+        ),
+        (&vec![0; (512 << 10) + 2], "a", "512 KiB"),
+    ] {
+        let error = import_keys("NX", values, keys).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+    assert!(import_keys("XX", b"", "").is_err() && import_keys("NX", b"", "").is_ok());
+}
+
+#[test]
+fn keys_that_exceed_the_free_memory_together_are_all_left_out() {
+    let store = &mut Store::at_latest_level();
+    let keys: String = (0..1000).map(|n| format!("{n} ")).collect();
+    let write = import_keys("NX", &b"\x00\x01v".repeat(1000), &keys).unwrap();
+    let write = write.with_allocation_limit(store, 1);
+    assert_eq!((code(apply(store, write)), store.len()), (Some(Code::Oom), 0));
 }

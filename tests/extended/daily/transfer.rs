@@ -6,9 +6,11 @@ use support::client::Reply;
 use support::cluster::{Cluster, Host};
 use support::tools::{require_tool, skip};
 use support::wait::{SOON, wait_for};
+use support::workload::put_eventually;
 
 use super::{exit_code, expect, run, shell, spawn};
 use crate::terminal::Person;
+use crate::users::ADMINISTRATOR;
 
 const FILL: &str = r"
 for i = 1, 2000 do
@@ -170,7 +172,14 @@ fn a_backup_is_loaded_in_part_and_keeps_later_writes() {
 
 #[test]
 fn concurrent_batches_survive_the_loss_of_the_leader_and_leave_no_staging_keys() {
-    let mut cluster = Cluster::start(3).flushed();
+    // Level 8 has no IMPORT KEYS.
+    [8, 9].into_iter().for_each(import_across_a_failover);
+}
+
+fn import_across_a_failover(level: u32) {
+    let builder = Cluster::builder(3).set("cluster", &format!("max_feature_level = {level}"));
+    let mut cluster = builder.start().flushed();
+    cluster.await_level(level);
     let line = |n| format!("{{\"key\":\"{n}\",\"type\":\"list\",\"value\":[\"{n}\"]}}\n");
     fs::write(
         cluster.folder().join("input"),
@@ -190,6 +199,53 @@ fn concurrent_batches_survive_the_loss_of_the_leader_and_leave_no_staging_keys()
         run(&cluster, follower, script).1,
         "imported 9,999 keys\n10000\nkept"
     );
+}
+
+#[test]
+fn small_keys_are_bundled_unless_the_user_or_the_request_limit_forbids_it() {
+    let line =
+        |n| format!("{{\"key\":\"{n}\",\"type\":\"hash\",\"value\":[[\"f\",\"0\"],[\"f\",\"{n}\"]]}}\n");
+    for (max_request, rules, is_bundled) in [
+        ("1MiB", "+@all", true),
+        ("1MiB", "+@all -config", true),
+        ("1MiB", "+@all -restore", false),
+        ("4KiB", "+@all", false),
+        ("4KiB", "+@all -config", false),
+    ] {
+        let builder = Cluster::builder(1).set("limits", &format!("max_request = \"{max_request}\""));
+        let cluster = builder.users(ADMINISTRATOR, "AUTH root").start();
+        let mut admin = cluster.client(1);
+        for request in [
+            "AUTH root",
+            &format!("ACL SETUSER app on >secret ~* {rules}"),
+            "SET 7 kept",
+        ] {
+            put_eventually(&mut admin, request);
+        }
+        let keys = if is_bundled { 3000 } else { 100 };
+        fs::write(
+            cluster.folder().join("input"),
+            (0..keys).map(line).collect::<String>(),
+        )
+        .unwrap();
+        let script = "export RAFTLINE_PASSWORD=secret RAFTLINE_USER=app; raftline import --dry-run input; \
+                      raftline import input; raftline cli HGET 99 f; raftline cli INFO commandstats";
+        let output = run(&cluster, 1, script).1;
+        let count = if is_bundled { "2,999" } else { "99" };
+        for text in [
+            &format!("would import {count} keys"),
+            &format!("imported {count} keys"),
+            "'7'",
+            "\n99\n",
+        ] {
+            assert!(output.contains(text), "{rules}: {output}");
+        }
+        assert_eq!(
+            output.contains("cmdstat_renamenx"),
+            !is_bundled,
+            "{rules}: {output}"
+        );
+    }
 }
 
 #[test]

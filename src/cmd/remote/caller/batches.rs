@@ -30,6 +30,15 @@ impl Caller {
         self.execute(exec, plan, true).await
     }
 
+    /// Sends a write that is wrapped in `ONCE` or `SEQ`, and retries it on any node.
+    pub(in crate::cmd) async fn write(&mut self, request: &[Bytes]) -> Result<Reply, Unreachable> {
+        let plan = Plan {
+            writes: true,
+            ..Plan::read_only(request)
+        };
+        self.execute(request, plan, false).await
+    }
+
     /// Sends SELECT. If it fails, later commands still run, in the previous database.
     pub(in crate::cmd) async fn select(&mut self, database: u32) -> Result<Reply, Unreachable> {
         let select = request!["SELECT", database.to_string()];

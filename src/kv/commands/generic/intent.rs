@@ -10,6 +10,7 @@ use crate::kv::commands::collections::position::End;
 use crate::kv::commands::hash_expiry::{HashExpire, HashGetDelete, HashGetExpire, HashPersist, NewExpiry};
 use crate::kv::commands::hashes::{HashDelete, HashIncrement, HashIncrementFloat, HashSet, HashSetIfAbsent};
 use crate::kv::commands::hyperloglogs::MergeDistinct;
+use crate::kv::commands::import::ImportKeys;
 use crate::kv::commands::lists::ListPush;
 use crate::kv::commands::lists::elements::{ListRemove, ListTrim};
 use crate::kv::commands::sets::{SetAdd, SetMove, SetRemove};
@@ -69,7 +70,7 @@ impl<'a> Intent<'a> {
         let stores = creates && !write.has(ADDS_NO_DATA) && !write.is::<MergeDistinct>();
         if deletes || renames && position == 0 {
             Some(Intent::Delete)
-        } else if sets || stores || renames || write.is::<RestoreKey>() {
+        } else if sets || stores || renames || write.is::<RestoreKey>() || write.is::<ImportKeys>() {
             Some(Intent::Replace)
         } else if write.is::<Persist>() {
             Some(Intent::Expire(None, ExpireCondition::Always))

@@ -146,7 +146,8 @@ impl WriteOp for RestoreKey {
         let at_ms = at_ms.transpose()?;
         let value = match &self.payload {
             Payload::Unmeasured(payload) | Payload::Measured((_, payload)) => {
-                rdb::restore(payload, Clock::of(db.read().store()), budget)?
+                let is_measured = matches!(self.payload, Payload::Measured(_));
+                rdb::restore(payload, is_measured, Clock::of(db.read().store()), budget)?
             }
             Payload::Invalid(text) => {
                 return Err(Error::custom(format!("ERR {}", String::from_utf8_lossy(text))));
