@@ -5,6 +5,7 @@
 mod cases;
 mod report;
 mod target;
+mod tools;
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -118,10 +119,10 @@ impl Servers {
 
 pub fn run(arguments: &Arguments) {
     raise_file_limit();
-    let mut rows = vec![];
+    let is_chosen = |label: String| arguments.only.split('|').any(|text| label.contains(text));
+    let mut rows = tools::measure(arguments, is_chosen);
     for size in SIZES {
         let label = |case: &Case| Some(format!("{} {}: {}", case.amount(size)?, case.family, case.line));
-        let is_chosen = |label: String| arguments.only.split('|').any(|text| label.contains(text));
         let chosen: Vec<_> = cases::all()
             .filter(|case| label(case).is_some_and(is_chosen))
             .collect();
