@@ -76,7 +76,8 @@ impl Calls<'_, '_> {
         if !spec.takes(argv.len()) {
             return Err(wrong_arity());
         }
-        if spec.has(flag::NO_SCRIPT) {
+        let sub = spec.subcommand_of(argv).filter(|sub| sub.takes(argv.len()));
+        if spec.has(flag::NO_SCRIPT) || sub.is_some_and(|sub| sub.has(flag::NO_SCRIPT)) {
             return Err(not_allowed());
         }
         let statement = spec.parse(argv)?;
