@@ -98,6 +98,36 @@ fn memory_can_run_out_at_any_allocation() {
 }
 
 #[test]
+fn memory_can_run_out_at_the_nesting_limit() {
+    let source = "local function f() coroutine.resume(coroutine.create(f)) end f()";
+    let with_bytes = |memory_bytes: usize| {
+        let budget = Budget {
+            memory_bytes,
+            ..Budget::default()
+        };
+        let invocation = Invocation {
+            budget,
+            ..invocation(source)
+        };
+        assert_true("collectgarbage() return 1");
+        run(invocation, &mut Echo::default())
+    };
+    let (mut too_few, mut enough) = (0_usize, 1_usize << 20);
+    assert_aborted(with_bytes(enough), "nesting limit", source);
+    while enough - too_few > 1 {
+        let middle = too_few.midpoint(enough);
+        match with_bytes(middle) {
+            Outcome::Aborted(error) if is_size_limit(&error) => too_few = middle,
+            _ => enough = middle,
+        }
+    }
+    // The error's message is among the last allocations.
+    for memory_bytes in (enough - 2048..enough).step_by(16) {
+        assert_aborted(with_bytes(memory_bytes), "exceeded", source);
+    }
+}
+
+#[test]
 fn library_functions_keep_a_large_heap_within_its_limit_and_can_use_all_of_it() {
     let with_bytes = |memory_bytes, source| {
         let budget = Budget {

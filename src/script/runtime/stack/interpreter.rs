@@ -19,6 +19,9 @@ const GC_PAUSE_PERCENT: c_int = 400;
 const ALIGNMENT: usize = 8;
 /// The cost of raising an error.
 const ERROR_STEPS: usize = 256;
+/// Lua creates these strings outside any protected call, where a failed allocation ends the process. The registry keeps
+/// them, so that they need none.
+const UNPROTECTED_MESSAGES: [&str; 2] = ["C stack overflow", "error in error handling"];
 
 type Body = dyn Fn(&mut Call<'_>) -> Fallible<()>;
 
@@ -55,6 +58,10 @@ impl Interpreter {
             for open in libraries {
                 ffi::lua_pushcfunction(state, open);
                 ffi::lua_call(state, 0, 0);
+            }
+            for message in UNPROTECTED_MESSAGES {
+                ffi::lua_pushlstring_(state, message.as_ptr().cast(), message.len());
+                ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX);
             }
             ffi::lua_gc(state, ffi::LUA_GCSETPAUSE, GC_PAUSE_PERCENT);
         }
