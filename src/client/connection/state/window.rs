@@ -20,7 +20,7 @@ const SHARE_ONE_IN: usize = 4;
 pub(crate) enum ReplySize {
     /// It is short, or counted already.
     Known,
-    /// That of a read, whose larger replies are built one at a time. The list of `MGET` counts with its request.
+    /// That of a read. The node paces larger replies. The list of `MGET` counts with its request.
     Bounded,
     /// That of a script, a transaction or a write that returns values. It shares no memory with the store.
     Unbounded,
