@@ -20,6 +20,8 @@ pub(crate) const VALUE_STEPS: usize = 4;
 const BYTES_PER_STEP: usize = 8;
 /// The host is polled after this much work.
 const POLL_STEPS: usize = 8192;
+/// What an instruction counts towards that without large blocks. It may still compare two strings of kilobytes.
+const INSTRUCTION_POLL_STEPS: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct Context {
@@ -130,7 +132,9 @@ impl Context {
         }
         let instructions = self.budget().check_interval as usize;
         self.spend(instructions)?;
-        self.approach_poll((1 + self.heap.large_blocks_bytes() / LARGE_BLOCK_BYTES) * instructions)
+        self.approach_poll(
+            (INSTRUCTION_POLL_STEPS + self.heap.large_blocks_bytes() / LARGE_BLOCK_BYTES) * instructions,
+        )
     }
 
     #[cold]

@@ -39,7 +39,7 @@ impl Heap {
         self.bytes.get()
     }
 
-    /// The part of the heap that can make one instruction slow: long strings, large tables and a deep stack.
+    /// The part of the heap that makes one instruction slowest: long strings, large tables and a deep stack.
     #[inline]
     pub(super) fn large_blocks_bytes(&self) -> usize {
         self.large_blocks_bytes.get()
