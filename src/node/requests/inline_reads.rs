@@ -56,3 +56,35 @@ impl InlineReads {
         (!budget.is_exceeded()).then_some(reply)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Argv, DbIndex, Mutation, Statement, Store, Write};
+
+    #[test]
+    fn longer_replies_than_a_connection_reserves_take_a_small_part_of_the_free_memory() {
+        let mut store = Store::at_latest_level();
+        let push = format!("RPUSH l{}", " 12345678".repeat(4096));
+        store.apply_write(1, 0, &Write::new(Mutation::parse(&push), None));
+        let mut reads = InlineReads::default();
+        let mut served = |allocation_bytes: u64, last: &'static str| {
+            let argv: Argv = ["LRANGE", "l", "0", last]
+                .map(bytes::Bytes::from)
+                .into_iter()
+                .collect();
+            let Some(Ok(Statement::Read(read))) = Statement::parse(&argv) else {
+                panic!("LRANGE is a read");
+            };
+            reads.begin_iteration(allocation_bytes);
+            let replies = (0..10).map(|_| reads.read(store.db(DbIndex::ZERO), &read, &User::ANONYMOUS, 0));
+            replies.flatten().count()
+        };
+        // The whole list counts 128 KiB, of which 32 are reserved.
+        assert_eq!(
+            [1 << 20, 100 << 20, 1 << 30].map(|bytes| served(bytes, "-1")),
+            [0, 2, 10]
+        );
+        assert_eq!(served(16 << 20, "999"), 10);
+    }
+}
