@@ -1,7 +1,8 @@
 //! Reads `cases.txt`, and expands a case into commands.
 //!
 //! A section starts with `[family] scale interface`. The scale names what grows with the [`Size`], and the interface
-//! defaults to pipelined RESP2. `single` has no pipeline. `[data]` fills the servers, and `[unmeasured]` gives the reasons for the remaining commands.
+//! defaults to pipelined RESP2. `single` has no pipeline. `[data]` fills the servers, and `[unmeasured]` gives the
+//! reasons for the remaining commands.
 //!
 //! A case is a line of stages, separated by `;`. All copies of a stage are sent, in pipelines of up to 100, before the
 //! next stage starts. A case must leave the data about as it was.

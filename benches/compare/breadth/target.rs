@@ -107,7 +107,7 @@ impl Session<'_> {
         session
     }
 
-    /// Runs each stage for all copies, and returns the cost of one. Asking for the log's size disturbs the CPU's caches.
+    /// Runs each stage for all copies, and returns the cost of one. Asking for the log's size cools the CPU's caches.
     pub fn run(&mut self, serials: Range<u64>, counts_log: bool) -> Cost {
         let (mut total, size, [_, errors]) = (Cost::default(), self.size, self.counters());
         let copies = (0..).zip(serials);
