@@ -5,6 +5,7 @@ pub(crate) mod backoff;
 pub(crate) mod blocks;
 pub(crate) mod copies;
 pub(crate) mod counter;
+pub(crate) mod decimal;
 pub(crate) mod defragment;
 pub(crate) mod discard;
 pub mod escape;

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::base::decimal::put_digits;
 use crate::base::push_expecting;
 use crate::kv::{Error, Reply, Shape, Span, parse_integer};
 
@@ -225,29 +226,15 @@ pub(crate) fn put_number(kind: u8, number: i64, out: &mut BytesMut) {
     put_line(kind, number, b"", out);
 }
 
-fn put_line(kind: u8, number: i64, end: &[u8], out: &mut BytesMut) {
-    // Built backwards, then appended at once.
-    let mut line = [0u8; 24];
-    let mut start = line.len();
-    let mut put = |byte: u8| {
-        start -= 1;
-        if let Some(slot) = line.get_mut(start) {
-            *slot = byte;
-        }
-    };
-    end.iter().rev().for_each(|byte| put(*byte));
-    let mut left = number.unsigned_abs();
-    loop {
-        put(b'0' + (left % 10) as u8);
-        left /= 10;
-        if left == 0 {
-            break;
-        }
+fn put_line<const N: usize>(kind: u8, number: i64, end: &[u8; N], out: &mut BytesMut) {
+    // Built backwards, then appended at once. The 19 digits of the longest number leave room for the rest.
+    let mut line = [b'-'; 24];
+    let (front, back) = line.split_at_mut(24 - N);
+    back.copy_from_slice(end);
+    let start = put_digits(front, number.unsigned_abs()) - usize::from(number < 0) - 1;
+    if let Some(first) = line.get_mut(start) {
+        *first = kind;
     }
-    if number < 0 {
-        put(b'-');
-    }
-    put(kind);
     out.extend_from_slice(line.get(start..).unwrap_or_default());
 }
 

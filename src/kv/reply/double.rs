@@ -4,12 +4,12 @@
 //! Grisu2 (Loitsch, "Printing floating-point numbers quickly and accurately with integers", 2010). They always read
 //! back as the same number, but about one number in a thousand has other digits than the standard library's.
 
-use std::iter::repeat_n;
+use arrayvec::ArrayString;
 
-use arrayvec::ArrayVec;
+use crate::base::decimal::put_digits;
 
-/// More than the longest text, which has a sign, 18 digits and 7 zeroes.
-const DOUBLE_MAX_BYTES: usize = 30;
+/// It holds a tag and the longest number, which has a sign, 18 digits and 7 zeroes.
+type Text = ArrayString<32>;
 
 /// The significands of 10^-348, 10^-340, … 10^340, rounded to 64 bits.
 #[rustfmt::skip]
@@ -39,10 +39,10 @@ pub(crate) fn format_double(value: f64) -> String {
     prefixed_double("", value)
 }
 
-/// The same behind a prefix, with one allocation.
+/// The same behind a tag of two bytes, with one allocation.
 pub(super) fn prefixed_double(prefix: &str, value: f64) -> String {
     const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
-    let mut text = String::with_capacity(prefix.len() + DOUBLE_MAX_BYTES);
+    let mut text = Text::new();
     text.push_str(prefix);
     if value.is_sign_negative() && !value.is_nan() {
         text.push('-');
@@ -55,16 +55,16 @@ pub(super) fn prefixed_double(prefix: &str, value: f64) -> String {
         }
         value => push_scaled(&mut text, grisu2(value)),
     }
-    text
+    text.as_str().into()
 }
 
 /// Appends `digits × 10^scale`.
-fn push_scaled(text: &mut String, (digits, scale): (u64, i32)) {
+fn push_scaled(text: &mut Text, (digits, scale): (u64, i32)) {
     let (places, later_digits) = (scale.unsigned_abs() as usize, digits.max(1).ilog10());
     let exponent = scale + later_digits as i32;
     if (0..8).contains(&scale) {
         push_digits(text, digits, 0);
-        text.extend(repeat_n('0', places));
+        (0..places).for_each(|_| text.push('0'));
     } else if scale < 0 && (places < 7 || exponent.abs() < 4) {
         push_digits(text, digits, places);
     } else {
@@ -75,16 +75,16 @@ fn push_scaled(text: &mut String, (digits, scale): (u64, i32)) {
 }
 
 /// Appends a number with this many of its digits after a point, and at least one before it.
-fn push_digits(text: &mut String, mut number: u64, places: usize) {
-    let mut reversed = ArrayVec::<u8, DOUBLE_MAX_BYTES>::new();
-    while number > 0 || reversed.len() <= places {
-        if places > 0 && reversed.len() == places {
-            reversed.push(b'.');
+fn push_digits(text: &mut Text, number: u64, places: usize) {
+    const LEN: usize = 24;
+    let (mut digits, point) = ([b'0'; LEN], LEN - places);
+    let start = put_digits(&mut digits, number).min(point - 1);
+    for (at, digit) in digits.into_iter().enumerate().skip(start) {
+        if at == point {
+            text.push('.');
         }
-        reversed.push(b'0' + (number % 10) as u8);
-        number /= 10;
+        text.push(char::from(digit & 0x7f));
     }
-    text.extend(reversed.iter().rev().map(|byte| char::from(byte & 0x7f)));
 }
 
 /// Formats a number like Redis 7.0, which uses C's `%.17g`. Entries below feature level 3 reply with this text.

@@ -5,6 +5,8 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::ops::Deref;
 
+use crate::base::decimal::put_digits;
+
 /// The digits of the largest `u64`.
 const DECODED_MAX_BYTES: usize = 20;
 
@@ -17,18 +19,6 @@ enum Repr<'a> {
     Borrowed(&'a [u8]),
     /// A packed collection stores it as a number, so there are no bytes to borrow. They start at this index.
     Decoded(u8, [u8; DECODED_MAX_BYTES]),
-}
-
-/// Writes a number in decimal at the end of a buffer that can hold it. Returns the index of the first digit.
-#[inline]
-pub(super) fn put_digits(buffer: &mut [u8], mut number: u64) -> usize {
-    for (index, digit) in buffer.iter_mut().enumerate().rev() {
-        (*digit, number) = (b'0' + (number % 10) as u8, number / 10);
-        if number == 0 {
-            return index;
-        }
-    }
-    0
 }
 
 impl<'a> Element<'a> {

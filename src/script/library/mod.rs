@@ -24,9 +24,6 @@ pub(crate) use redis::REDIS_VERSION;
 
 use super::runtime::{Compiler, Fallible, Interpreter, Module, run_internal};
 
-/// Lua's limit on the stack of a C function, which holds its arguments and results.
-const RESULTS_MAX: usize = 8000;
-
 /// The library state that a script can change.
 pub(super) struct Libraries {
     pub(super) functions: functions::Functions,

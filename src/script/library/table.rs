@@ -1,10 +1,12 @@
 //! Bounded versions of the `table` functions. Even a table with few elements can have a length of billions.
 
-use super::RESULTS_MAX;
 use super::base::Views;
 use crate::script::runtime::{
     Buffer, Call, ELEMENT_BYTES, Fallible, Fault, Limit, Module, VALUE_STEPS, Value,
 };
+
+/// Lua's limit on the stack of a C function, which holds its arguments and results.
+const RESULTS_MAX: usize = 8000;
 
 pub(super) fn install(module: &Module<'_>, views: &Views) -> Fallible<()> {
     let views = views.clone();

@@ -4,6 +4,8 @@ use std::fmt::Write;
 
 use arrayvec::{ArrayString, ArrayVec};
 
+use crate::base::decimal::put_digits;
+
 /// The text of a number. None fills it, so appending cannot fail.
 pub(crate) type Digits = ArrayVec<u8, 32>;
 
@@ -11,13 +13,11 @@ pub(crate) type Digits = ArrayVec<u8, 32>;
 pub(crate) fn digits(number: f64, precision: u32) -> Digits {
     let (mut out, magnitude) = (Digits::new(), number.abs());
     out.extend(number.is_sign_negative().then_some(b'-'));
-    let mut rest = magnitude as u64;
-    if rest as f64 == magnitude && rest < 10u64.pow(precision) {
-        let length = 1 + rest.checked_ilog10().unwrap_or(0) as usize;
+    let integer = magnitude as u64;
+    if integer as f64 == magnitude && integer < 10u64.pow(precision) {
+        let length = 1 + integer.checked_ilog10().unwrap_or(0) as usize;
         out.extend(std::iter::repeat_n(0, length));
-        for byte in out.iter_mut().rev().take(length) {
-            (*byte, rest) = (b'0' + (rest % 10) as u8, rest / 10);
-        }
+        put_digits(&mut out, integer);
     } else if magnitude.is_finite() {
         write_rounded(&mut out, magnitude, precision);
     } else {

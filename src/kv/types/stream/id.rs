@@ -4,10 +4,10 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use crate::base::decimal::put_digits;
 use crate::kv::codec::Field;
 use crate::kv::codec::fields::{Malformed, Reader};
 use crate::kv::codec::line::Line;
-use crate::kv::types::element::put_digits;
 
 /// A Unix time in milliseconds, and a sequence number within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
