@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::kv::apply::scripts::effects::Effects;
+use crate::kv::commands::import::ImportKeys;
 use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::Operation;
 use crate::kv::ops::flags::{
@@ -59,6 +60,11 @@ impl Mutation {
     /// Whether any of its commands may add pending entries to a stream or expiries to a hash.
     pub(crate) fn adds_records(&self) -> bool {
         self.any_part_has(ADDS_RECORDS)
+    }
+
+    /// Whether its growth in the current state is known without a trial.
+    pub(crate) fn has_known_growth(&self) -> bool {
+        self.carries_all() || self.is::<ImportKeys>()
     }
 
     /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.

@@ -1,6 +1,9 @@
 //! `IMPORT`, with which `raftline import` writes many keys at once, and takes and releases ownership of the cluster.
 //! See `state::import`.
 
+use std::collections::BTreeMap;
+
+use super::generic::keys::notify_if_replaced;
 use super::prelude::*;
 use super::sessions::{DEFAULT_TTL_MS, OpenSession};
 use crate::base::limits::IMPORTED_MAX_BYTES;
@@ -99,10 +102,20 @@ fn import_keys<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
 }
 
 impl WriteOp for ImportKeys {
-    fn cost(&self, _: Db<'_>, _: bool) -> Cost {
+    fn cost(&self, db: Db<'_>, is_next: bool) -> Cost {
         let names: usize = self.keys.iter().map(Bytes::len).sum();
         let bytes = usize::try_from(self.bytes).unwrap_or(usize::MAX);
-        Cost::new(bytes.saturating_add(names), bytes)
+        let growth = bytes.saturating_add(names);
+        if !self.replace {
+            let skips_all = is_next && self.keys.iter().all(|key| db.get(key).is_some());
+            return Cost::new(if skips_all { 0 } else { growth }, bytes);
+        }
+        // A key that is named twice is freed once.
+        let keys = self.keys.iter();
+        let old =
+            BTreeMap::from_iter(keys.filter_map(|key| Some((key, db.overwritten(key, is_next)?.bytes()))));
+        let freed: usize = old.iter().map(|(key, bytes)| key.len() + bytes).sum();
+        Cost::new(growth.saturating_sub(freed), bytes)
     }
 
     fn run(&self, db: &mut DbMut<'_>, budget: &mut Budget, _: &User) -> Result<Reply, Error> {
@@ -124,6 +137,7 @@ impl WriteOp for ImportKeys {
                     }
                 }
                 (expiry, value) => {
+                    notify_if_replaced(db, key);
                     db.put_value(key, value, Lifetime::until(expiry.flatten()));
                     db.notify(EventClass::Generic, "restore", key);
                 }

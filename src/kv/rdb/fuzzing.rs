@@ -1,6 +1,6 @@
 //! The fuzz target for payloads.
 
-use super::{Clock, dump, measure, restore, trailer};
+use super::{Clock, dump, measure, measure_series, restore, restore_series, trailer};
 use crate::kv::fuzzing::same_from_snapshot;
 use crate::kv::keyspace::Lifetime;
 use crate::kv::types::value::string_digest;
@@ -15,6 +15,7 @@ pub fn payloads(data: &[u8]) {
     let Some((&version, body)) = data.split_first() else {
         return;
     };
+    series(body);
     let payload = trailer::seal(body.to_vec(), version.into());
     let size = measure(&payload, &mut Budget::new(WORK, 0, 0));
     let Some(store) = restored(&payload, &mut Budget::new(WORK, 0, 0)) else {
@@ -31,6 +32,16 @@ pub fn payloads(data: &[u8]) {
         content_digest(&store, b"k")
     );
     same_from_snapshot(&store);
+}
+
+/// A series that the parser accepts has the values that were measured.
+fn series(bytes: &[u8]) {
+    let (clock, mut budget) = (Clock::of(&Store::new()), Budget::new(WORK, 0, 0));
+    let restored = restore_series(&bytes.to_vec().into(), clock, &mut budget);
+    if !budget.is_exceeded() {
+        let measured = measure_series(bytes).map(|size| size.values);
+        assert_eq!(restored.map(|values| values.len()).ok(), measured.ok());
+    }
 }
 
 fn restored(payload: &[u8], budget: &mut Budget) -> Option<Store> {

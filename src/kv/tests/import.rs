@@ -204,3 +204,21 @@ fn keys_that_exceed_the_free_memory_together_are_all_left_out() {
     let write = write.with_allocation_limit(store, 1);
     assert_eq!((code(apply(store, write)), store.len()), (Some(Code::Oom), 0));
 }
+
+#[test]
+fn keys_that_replace_equal_ones_or_are_skipped_do_not_grow_the_state() {
+    let store = &mut Store::at_latest_level();
+    run(store, "SET a v; HSET b f 1");
+    let (string, hash) = (&b"\x00\x01v"[..], &b"\x04\x01\x01f\x012"[..]);
+    for (mode, values, keys, growth) in [
+        ("REPLACE", [string, hash], "a b", 0),
+        ("NX", [hash, hash], "a b", 0),
+        ("REPLACE", [string, string], "a c", 2),
+        ("REPLACE", [string, string], "a a", 2),
+        ("NX", [string, string], "a c", 4),
+    ] {
+        let write = import_keys(mode, &values.concat(), keys).unwrap();
+        assert!(write.mutation().has_known_growth());
+        assert_eq!(write.cost(store, true).growth, growth, "{mode} {keys}");
+    }
+}

@@ -123,7 +123,7 @@ fn contents(db: &mut DbMut<'_>, key: &[u8]) -> Option<(Value, Lifetime)> {
 }
 
 /// Redis reports the destination as a new key even if it existed.
-pub(super) fn notify_if_replaced(db: &mut DbMut<'_>, key: &[u8]) {
+pub(in crate::kv::commands) fn notify_if_replaced(db: &mut DbMut<'_>, key: &[u8]) {
     if db.read().stored(key).is_some() {
         db.notify(EventClass::New, "new", key);
     }

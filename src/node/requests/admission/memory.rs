@@ -366,7 +366,7 @@ impl ReservedMemory {
             u64::MAX
         };
         // Writes in flight could shrink what it overwrites, but the limit is then exceeded by at most their bytes.
-        if mutation.carries_all() {
+        if mutation.has_known_growth() {
             return mutation.growth(write.db(&cx.store), true) > 0;
         }
         if full.has_unpacked_much(cx) && (mutation.adds_records() || !mutation.only_removes()) {
