@@ -24,6 +24,46 @@ pub mod cmd {
     pub use crate::cmd::run;
 }
 
+/// For `raft.commit_mode = "memory"`.
+pub mod commits {
+    use std::ops::RangeInclusive;
+
+    use crate::raft::invariants::Invariants;
+    use crate::raft::{Index, LeaseEnvelope, LeaseMessage, MemoryMessage, Raft, Term};
+
+    /// Whether the server may have lost entries that were committed in memory.
+    pub fn is_doubting(raft: &Raft) -> bool {
+        raft.is_doubting()
+    }
+
+    /// Sets the most committed entries beyond the synced index. All servers need the same value.
+    pub fn limit_unsynced(raft: &mut Raft, entries: u64) {
+        raft.limit_unsynced(entries);
+    }
+
+    /// The indexes of the entries that were lost since the last call, and the lowest index that their gap can have.
+    pub fn take_loss(invariants: &mut Invariants) -> Option<(RangeInclusive<Index>, Index)> {
+        invariants.take_loss()
+    }
+
+    /// The term and the round, if this is the vote or pre-vote of a server that doubts.
+    pub fn doubting_vote(envelope: &LeaseEnvelope) -> Option<(Term, u64)> {
+        match envelope.message {
+            LeaseMessage::Memory(MemoryMessage::DoubtingVote { round }) => Some((envelope.term, round)),
+            _ => None,
+        }
+    }
+
+    /// The term, if this is a receipt for a commit in memory.
+    pub fn receipt_term(envelope: &LeaseEnvelope) -> Option<Term> {
+        matches!(
+            envelope.message,
+            LeaseMessage::Memory(MemoryMessage::Receipt { .. })
+        )
+        .then_some(envelope.term)
+    }
+}
+
 pub mod config {
     pub use crate::config::{Config, ConfigError, LogFormat, Member};
 }

@@ -421,6 +421,17 @@ const WRONG: &[(&str, &[&str])] = &[
         &["c.toml:9: raft.read_mode: found \"any\", expected \"quorum\" or \"lease\""],
     ),
     (
+        "[raft]\ncommit_mode = \"ram\"",
+        &["c.toml:9: raft.commit_mode: found \"ram\", expected \"disk\" or \"memory\""],
+    ),
+    (
+        "[raft]\ncommit_mode = \"memory\"\n[storage]\nfsync = false",
+        &[
+            "c.toml:9: raft.commit_mode: found \"memory\", expected \"disk\" while storage.fsync is false, \
+             because the mode relies on synced votes and logs",
+        ],
+    ),
+    (
         "[raft]\nmax_clock_drift = 1.0",
         &["c.toml:9: raft.max_clock_drift: found 1.0, expected a number from 0 to below 1"],
     ),

@@ -15,6 +15,11 @@ pub(crate) const MEMBERS_MAX: usize = 64;
 /// Reports keys that are valid on their own but conflict with each other.
 pub(super) fn config(source: &mut Source, config: &Config) {
     timers(source, config);
+    if config.raft.commits_in_memory && !config.storage.fsync {
+        let expected =
+            "\"disk\" while storage.fsync is false, because the mode relies on synced votes and logs";
+        source.reject_key("raft.commit_mode", "\"memory\"", expected);
+    }
     listeners(source, config);
     // Errors about members would mislead if some of them could not be read.
     if !source.has_problems() {

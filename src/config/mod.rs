@@ -204,6 +204,8 @@ pub struct Raft {
     pub max_clock_drift: f64,
     /// Default 3 ms, which covers the zones of one region.
     pub(crate) max_lease_distance: Duration,
+    /// `commit_mode = "memory"`: a write also commits once all voters hold it.
+    pub(crate) commits_in_memory: bool,
 }
 
 /// `[storage]`.

@@ -392,6 +392,7 @@ fn raft(source: &mut Source) -> Raft {
         &[
             "heartbeat_interval",
             "election_timeout",
+            "commit_mode",
             "read_mode",
             "max_clock_drift",
             "max_lease_distance",
@@ -404,6 +405,13 @@ fn raft(source: &mut Source) -> Raft {
     const MODES: &str = "\"quorum\" or \"lease\"";
     let is_mode = |mode: &str| ["quorum", "lease"].contains(&mode);
     let mode = source.read(table, "read_mode", MODES, string_if(is_mode));
+    let is_commit_mode = |mode: &str| ["disk", "memory"].contains(&mode);
+    let commit_mode = source.read(
+        table,
+        "commit_mode",
+        "\"disk\" or \"memory\"",
+        string_if(is_commit_mode),
+    );
     let drift = source.read(table, "max_clock_drift", "a number from 0 to below 1", |item| {
         item.number().filter(|drift| (0.0..1.0).contains(drift))
     });
@@ -415,6 +423,7 @@ fn raft(source: &mut Source) -> Raft {
         max_inflight: count(source, table, "max_inflight", 1..=65_536, 256),
         max_batch_bytes: size(source, table, "max_batch_bytes", KIB..=64 * MIB, MIB),
         lease_reads: mode.as_deref() == Some("lease"),
+        commits_in_memory: commit_mode.as_deref() == Some("memory"),
         max_clock_drift: drift.unwrap_or(0.2),
         disk_stall_timeout: span(source, table, "disk_stall_timeout", ms(10)..=HOUR, ms(2000)),
     }

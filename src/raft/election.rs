@@ -23,7 +23,7 @@
 //! - A node that is in no membership does not vote, and a learner votes only once its incarnation is bound. Either may
 //!   have been wiped after voting.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::journal::{Decision, Denial, LeaderLoss};
 use super::message::{Message, RequestVote, TimeoutNow, VoteResponse};
@@ -40,6 +40,10 @@ pub(super) struct Candidate {
     pub round: u64,
     /// The responses so far.
     pub votes: BTreeMap<NodeId, bool>,
+    /// Whether a voter that does not doubt has granted its vote.
+    pub has_witness: bool,
+    /// The recovering voters that do not object to an election without a witness.
+    pub consents: BTreeSet<NodeId>,
     /// When the election times out.
     pub deadline: Ticks,
 }
@@ -152,6 +156,8 @@ impl Raft {
             phase,
             round,
             votes: BTreeMap::new(),
+            has_witness: false,
+            consents: BTreeSet::new(),
             deadline,
         });
         self.reads.retry();
@@ -176,10 +182,12 @@ impl Raft {
     /// A candidate's vote for itself counts when it is durable; a pre-vote promises nothing.
     pub(super) fn count_own_vote(&mut self) {
         let id = self.options.id;
+        let is_witness = !self.is_doubting() && self.memberships.latest().is_voter(id);
         if let Role::Candidate(candidate) = &mut self.role
             && (candidate.phase == Phase::PreVote || self.durability.hard_state_is_durable())
         {
             candidate.votes.insert(id, true);
+            candidate.has_witness |= is_witness;
             self.decide_election();
         }
     }
@@ -199,7 +207,20 @@ impl Raft {
             round: request.round,
             vote_granted,
         };
-        self.send(from, request_id, Message::PreVoteResponse(response));
+        self.send_vote(from, request_id, response, Message::PreVoteResponse);
+    }
+
+    fn send_vote(
+        &mut self,
+        to: NodeId,
+        request_id: u64,
+        vote: VoteResponse,
+        kind: fn(VoteResponse) -> Message,
+    ) {
+        match vote.vote_granted && self.is_doubting() {
+            true => self.send_doubting_vote(to, vote.round),
+            false => self.send(to, request_id, kind(vote)),
+        }
     }
 
     /// Returns whether all conditions for a vote hold, and notes the first that does not.
@@ -298,7 +319,7 @@ impl Raft {
             round: request.round,
             vote_granted,
         };
-        self.send(from, request_id, Message::RequestVoteResponse(response));
+        self.send_vote(from, request_id, response, Message::RequestVoteResponse);
     }
 
     pub(super) fn on_vote_response(&mut self, from: NodeId, response: VoteResponse) {
@@ -311,26 +332,28 @@ impl Raft {
             && candidate.round == response.round
         {
             candidate.votes.insert(from, response.vote_granted);
+            candidate.has_witness |= response.vote_granted && self.memberships.latest().is_voter(from);
             self.decide_election();
         }
     }
 
-    fn decide_election(&mut self) {
+    pub(super) fn decide_election(&mut self) {
         let Role::Candidate(candidate) = &self.role else {
             return;
         };
-        let phase = candidate.phase;
-        match (
-            quorum::vote_result(self.memberships.latest(), &candidate.votes),
-            phase,
-        ) {
+        let (phase, has_witness) = (candidate.phase, candidate.has_witness);
+        let granted = candidate.votes.iter().filter(|(_, granted)| **granted);
+        let voters = granted.map(|(id, _)| *id).collect();
+        let result = quorum::vote_result(self.memberships.latest(), &candidate.votes);
+        if result == VoteResult::Won && !has_witness && !self.seek_unanimity() {
+            return;
+        }
+        match (result, phase) {
             (VoteResult::Pending, _) => {}
             (VoteResult::Won, Phase::PreVote) => self.campaign(Phase::Vote, false),
             (VoteResult::Won, Phase::Vote) => {
-                let granted = candidate.votes.iter().filter(|(_, granted)| **granted);
-                let voters = granted.map(|(id, _)| *id).collect();
                 self.note(Decision::Elected { voters });
-                self.become_leader();
+                self.become_leader(has_witness);
             }
             // The others have a live leader or more up-to-date logs.
             (VoteResult::Lost, Phase::PreVote) => {

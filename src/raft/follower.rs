@@ -34,6 +34,10 @@ pub(super) struct Follower {
     pub leader_commit: Index,
     /// Its read lease.
     pub lease: Holding,
+    /// The session in which the leader has asked for receipts, or 0, and the index of the last one.
+    pub receipt: (u64, Index),
+    /// This leader's last index at some time after this server started with its flag set.
+    pub doubts_until: Option<Index>,
 }
 
 /// Builds the response to a request from an earlier term. It has no session or read round, so it conveys the current
@@ -241,7 +245,7 @@ impl Raft {
         }
     }
 
-    /// Advances the commit index from a ReadIndex response.
+    /// Advances the commit index from a ReadIndex response, or from the notice of a commit in memory.
     pub(super) fn learn_read_index(&mut self, from: NodeId, read_index: Index) {
         if matches!(&self.role, Role::Follower(follower) if follower.leader == Some(from)) {
             self.learn_commit_index(Index(0), read_index);

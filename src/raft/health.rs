@@ -123,7 +123,7 @@ impl Raft {
                 let fitness = (
                     responds,
                     health != Health::Unhealthy,
-                    matched >= self.commit_index,
+                    matched >= self.commit_index.min(leader.synced),
                 );
                 let priority = self.succession.priorities.get(id).copied().unwrap_or(0);
                 (fitness, health, priority, matched, progress.last_response)

@@ -194,12 +194,14 @@ impl Raft {
         }
     }
 
-    /// Handles a peer's message about a read lease. One from another term is dropped.
+    /// Handles a peer's message about commits in memory, or about a read lease in this term.
     pub(crate) fn step_lease(&mut self, envelope: LeaseEnvelope) {
-        if envelope.term != self.hard_state.term || envelope.to != self.options.id {
+        if envelope.to != self.options.id {
             return;
         }
         match envelope.message {
+            LeaseMessage::Memory(message) => self.step_memory(envelope, message),
+            _ if envelope.term != self.hard_state.term => {}
             LeaseMessage::Request { id } => self.on_lease_request(envelope.from, id),
             LeaseMessage::Grant {
                 id,
@@ -211,7 +213,8 @@ impl Raft {
         }
     }
 
-    /// Returns the messages about read leases. Call it after [`ready`](Raft::ready). They may be lost.
+    /// Returns the messages about read leases and commits in memory. Call it after [`ready`](Raft::ready). They may be
+    /// lost.
     #[inline]
     pub(crate) fn take_lease_messages(&mut self) -> impl Iterator<Item = LeaseEnvelope> {
         self.lease_messages.drain(..)

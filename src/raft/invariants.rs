@@ -8,14 +8,18 @@
 //! exceeds `match_index`; a recovering follower's progress is reset; the current membership is in the log; and only
 //! entries submitted to the disk are compacted.
 //!
+//! An entry that was committed in memory may be lost, but only if no running server has it, and if padding has taken
+//! its index.
+//!
 //! For a compacted log, it checks that the last dropped entry is the committed one. Log Matching covers the rest.
 //!
 //! Checks are incremental and therefore cheap. They do not inspect the disk.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
+use std::ops::RangeInclusive;
 
-use super::node::{Raft, RoleName, Status};
+use super::node::{Raft, Role, RoleName, Status};
 use super::types::{EntryId, HardState, Index, NodeId, Payload, Term};
 
 /// The observed history of a cluster.
@@ -30,7 +34,14 @@ pub struct Invariants {
     committed: BTreeMap<Index, (EntryId, Term)>,
     /// The latest observation of each server.
     servers: BTreeMap<NodeId, Seen>,
+    /// The highest index that a leader has known to be on a majority of the disks.
+    synced: Index,
+    /// See [`Invariants::take_loss`].
+    loss: Option<Loss>,
 }
+
+/// The indexes of entries that were committed in memory and are lost, and the lowest index that their gap can have.
+type Loss = (RangeInclusive<Index>, Index);
 
 /// A server's state when it was last observed.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +53,8 @@ struct Seen {
     match_index: BTreeMap<(NodeId, Option<Option<u64>>), Index>,
     /// The followers that it knows to be recovering.
     recovering: BTreeSet<NodeId>,
+    /// Its session with each follower.
+    sessions: BTreeMap<NodeId, u64>,
     /// The entry after which the log begins.
     base: EntryId,
     /// The IDs of all entries in the log.
@@ -136,6 +149,7 @@ impl Invariants {
                     )
                 },
             )?;
+            self.check_memory_commits(raft, led, counted, &mut seen)?;
             self.check_leader(&status, id, led, &mut seen)?;
         }
         seen.hard_state = status.hard_state;
@@ -147,6 +161,11 @@ impl Invariants {
     /// Records that a server stopped and lost its volatile state.
     pub fn stopped(&mut self, id: NodeId) {
         self.servers.remove(&id);
+    }
+
+    /// Returns the entries that were lost since the last call. They no longer count as committed.
+    pub(crate) fn take_loss(&mut self) -> Option<Loss> {
+        self.loss.take()
     }
 
     /// What is known to be committed, from index 1 on unless the servers began with snapshots.
@@ -279,6 +298,71 @@ impl Invariants {
         ensure(without.is_none(), "Leader Completeness", || {
             format!("{entry} is committed in term {term}, and a later leader lacks it")
         })
+    }
+
+    /// A leader commits only so far beyond the synced index, and starts each session without receipts.
+    fn check_memory_commits(
+        &mut self,
+        raft: &Raft,
+        led: bool,
+        has_committed: bool,
+        seen: &mut Seen,
+    ) -> Result<(), Violation> {
+        let (Role::Leader(leader), id, commit_index) = (&raft.role, raft.id(), raft.commit_index) else {
+            return Ok(());
+        };
+        if leader.synced >= leader.term_start {
+            self.synced = self.synced.max(leader.synced);
+        }
+        let limit = Index(leader.synced.0 + raft.unsynced_max).max(leader.term_start.prev());
+        ensure(
+            !has_committed || commit_index <= limit,
+            "few commits are unsynced",
+            || {
+                format!(
+                    "leader {id} has committed {commit_index}, and {} is synced",
+                    leader.synced
+                )
+            },
+        )?;
+        for (peer, progress) in &leader.progress {
+            let is_new = seen.sessions.insert(*peer, progress.session) != Some(progress.session);
+            ensure(
+                !is_new || progress.received == Index(0),
+                "a new session has no receipts",
+                || format!("leader {id} believes that {peer} holds {}", progress.received),
+            )?;
+        }
+        if led { Ok(()) } else { self.allow_loss(raft, seen) }
+    }
+
+    /// Forgets the committed entries that a new leader lacks, if it may lack them.
+    fn allow_loss(&mut self, raft: &Raft, seen: &Seen) -> Result<(), Violation> {
+        let mut later = self.committed.range(seen.base.index..).map(|(_, entry)| *entry);
+        let lost = later.find(|(entry, committed_in)| *committed_in < raft.term() && !seen.has(*entry));
+        let Some((first, _)) = lost.filter(|(entry, _)| entry.index > self.synced) else {
+            return Ok(());
+        };
+        // The servers lack the new leader itself, which is being observed.
+        let has_run_past = |other: &Seen| other.has(first) || other.commit_index >= first.index;
+        if self.servers.values().chain([seen]).any(has_run_past) {
+            return Ok(());
+        }
+        let (last, log) = (self.commit_index(), raft.log());
+        let payloads = (first.index.0..).map_while(|index| log.entry(Index(index)));
+        let mut commands = payloads.filter(|entry| entry.payload != Payload::Noop);
+        let is_padded = commands
+            .next()
+            .is_some_and(|next| next.id.index > last && next.payload == raft.gap_payload());
+        ensure(is_padded, "Leader Completeness, or else padding", || {
+            format!(
+                "leader {} lacks {first} up to {last}, and has no gap after them",
+                raft.id()
+            )
+        })?;
+        self.committed.split_off(&first.index);
+        self.loss = Some((first.index..=last, Index(self.synced.0 + raft.unsynced_max + 1)));
+        Ok(())
     }
 
     /// Election Safety: "at most one leader can be elected in a given term". Also checks Leader Completeness for a

@@ -19,6 +19,7 @@ use super::node::{ProposeError, Raft, Role, TransferError};
 use super::progress::{Progress, Sent, Window};
 use super::quorum;
 use super::read::Rounds;
+use super::receipts::Receipts;
 use super::reconfigure::Reconfiguration;
 use super::stalled_disk::DiskProbe;
 use super::types::{EntryId, Index, NodeId, Payload, Ticks};
@@ -28,8 +29,11 @@ use super::types::{EntryId, Index, NodeId, Payload, Ticks};
 pub(super) struct Leader {
     /// The replication state of every other server.
     pub progress: BTreeMap<NodeId, Progress>,
-    /// The index of this term's no-op entry. Once it is committed, the commit index is known (Raft 8).
+    /// The index of this term's no-op entry, or of its gap. Once it is committed, the commit index is known (Raft 8).
     pub term_start: Index,
+    /// The entries up to here survive a crash of all servers. Only commits in memory pass it.
+    pub synced: Index,
+    pub receipts: Receipts,
     /// When the next heartbeat is due.
     pub heartbeat_due: Ticks,
     /// When to check that a quorum still responds.
@@ -95,14 +99,22 @@ impl Leader {
 impl Raft {
     /// Takes office after winning an election (Raft 5.2). Appends a no-op, because a leader learns the commit index
     /// only by committing an entry of its own term (Raft 5.4.2, 8).
-    pub(super) fn become_leader(&mut self) {
+    pub(super) fn become_leader(&mut self, has_witness: bool) {
         let now = self.now;
+        // Without the flag, whatever was committed in memory is on this server's disk.
+        let synced = if self.is_flagged() {
+            Index(0)
+        } else {
+            self.commit_index
+        };
         let next_index = self.log.last().index.next();
         let uncommitted_bytes = self.log.size_bytes(self.commit_index, self.log.last().index);
         self.undecided_elections = 0;
         self.role = Role::Leader(Box::new(Leader {
             progress: BTreeMap::new(),
             term_start: next_index,
+            synced,
+            receipts: Receipts::default(),
             heartbeat_due: now,
             quorum_check_due: now.after(self.options.election_timeout_ms),
             uncommitted_bytes,
@@ -116,6 +128,10 @@ impl Raft {
         self.init_progress();
         tracing::info!(term = %self.hard_state.term, last_index = %self.log.last().index, "became leader");
         self.append_unchecked(Payload::Noop);
+        if !has_witness {
+            self.append_gap();
+        }
+        self.end_doubt();
         self.reads.retry();
         self.tick_leader();
     }
@@ -137,7 +153,11 @@ impl Raft {
         if let Payload::Membership(membership) = &payload {
             self.enter_membership(self.log.last().index.next(), (**membership).clone());
         }
+        let is_barrier = !matches!(payload, Payload::Command(_));
         let id = self.log.append(self.hard_state.term, payload);
+        if is_barrier {
+            self.set_barrier();
+        }
         let bytes = self.log.entry(id.index).map_or(0, |entry| entry.size_bytes());
         if let Role::Leader(leader) = &mut self.role {
             leader.uncommitted_bytes += bytes;
@@ -239,6 +259,7 @@ impl Raft {
             && progress.awaited_commit < index
         {
             progress.awaited_commit = index;
+            self.send_commit_notices();
             self.send_awaited_commits();
         }
     }
@@ -328,11 +349,19 @@ impl Raft {
     /// The last index to replicate to a peer. A removed server gets only committed entries: once it has its removal it
     /// stops voting and campaigning, and the others may need it until that entry is committed.
     fn last_index_for(&self, peer: NodeId) -> Index {
-        let last_index = self.log.last().index;
-        if self.memberships.latest().contains(peer) {
+        let latest = self.memberships.latest();
+        let mut last_index = self.last_index_without_vote();
+        if last_index < self.log.last().index && latest.is_voter(peer) && self.is_counted(peer) {
+            last_index = self.log.last().index;
+        }
+        if latest.contains(peer) {
             return last_index;
         }
         last_index.min(self.commit_index)
+    }
+
+    fn is_counted(&self, peer: NodeId) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.quorum_progress(peer).is_some())
     }
 
     /// Starts a new session. Requests in flight are considered lost, and late responses are ignored.
@@ -348,6 +377,7 @@ impl Raft {
                 *progress = Progress::new(next_index, session, self.now);
             }
             progress.session = session;
+            progress.received = Index(0);
             progress.has_responded = false;
             progress.is_intact = false;
             // It may be another process, with another configuration.
@@ -417,7 +447,8 @@ impl Raft {
     }
 
     /// The commit rule (Raft 5.3, 5.4.2): an entry of the current term is committed once it is durable on a majority.
-    /// Entries of earlier terms are committed only indirectly (figure 8). Read leases can delay the commit.
+    /// Entries of earlier terms are committed only indirectly (figure 8). Receipts can hasten the commit, and read
+    /// leases can delay it.
     pub(super) fn advance_commit_index(&mut self) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -433,6 +464,13 @@ impl Raft {
         let Some(index) = quorum::majority_value(self.memberships.latest(), match_index) else {
             return;
         };
+        if index >= leader.term_start {
+            leader.synced = leader.synced.max(index);
+        }
+        let index = index.max(self.held_by_all());
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
         if index <= self.commit_index {
             return;
         }
@@ -445,6 +483,14 @@ impl Raft {
         self.commit_to(index);
         if let Role::Leader(leader) = &mut self.role {
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
+        }
+    }
+
+    /// On the leader, the index of its no-op or of its gap. Otherwise 0.
+    pub(crate) fn term_start(&self) -> Index {
+        match &self.role {
+            Role::Leader(leader) => leader.term_start,
+            Role::Follower(_) | Role::Candidate(_) => Index(0),
         }
     }
 

@@ -219,7 +219,8 @@ pub struct ReadIndexResponse {
     pub read_index: Option<Index>,
 }
 
-/// A message about a follower's read lease, with its sender, receiver and term. It may be lost, delayed or duplicated.
+/// A message about read leases or commits in memory, with its sender, receiver and term. It may be lost, delayed or
+/// duplicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseEnvelope {
     /// The sender.
@@ -244,6 +245,62 @@ pub(crate) enum LeaseMessage {
     },
     /// The follower's log in memory matches the leader's up to this index.
     Receipt { index: Index },
+    /// It concerns commits in memory, and only shares the envelope.
+    Memory(MemoryMessage),
+}
+
+/// See `receipts` and `doubt`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemoryMessage {
+    /// The leader wants receipts for the next second.
+    AskReceipts {
+        session: u64,
+    },
+    /// The follower's flag is set, and its log in memory matches the leader's up to this index.
+    Receipt {
+        session: u64,
+        index: Index,
+    },
+    /// The leader's commit index.
+    Commit {
+        index: Index,
+    },
+    /// A follower that doubts asks for the end of the leader's log.
+    AskLastIndex {
+        id: u64,
+    },
+    LastIndex {
+        id: u64,
+        index: Index,
+    },
+    /// Takes the place of a granted vote or pre-vote, if the voter doubts.
+    DoubtingVote {
+        round: u64,
+    },
+    /// A candidate without a witness asks a voter that has denied its vote.
+    AskConsent {
+        round: u64,
+        last_log: EntryId,
+    },
+    /// The voter is recovering, and does not object.
+    Consent {
+        round: u64,
+    },
+}
+
+impl LeaseMessage {
+    /// Whether it travels like a request, on the connection that its sender has dialed. That keeps it in order with the
+    /// related Raft messages.
+    pub(crate) fn is_dialed(&self) -> bool {
+        use MemoryMessage::{AskConsent, AskReceipts, Commit, LastIndex};
+        matches!(
+            self,
+            LeaseMessage::Grant { .. }
+                | LeaseMessage::Memory(
+                    AskReceipts { .. } | Commit { .. } | LastIndex { .. } | AskConsent { .. }
+                )
+        )
+    }
 }
 
 impl Message {

@@ -13,6 +13,8 @@
 //!   and responses may arrive in any order. A follower with a conflicting log tells the leader where to retry.
 //! - **Commitment** (Raft 5.4; `leader`, `quorum`). An entry of the current term that is durable on a majority is
 //!   committed, along with all earlier entries.
+//! - **Commits in memory** (`receipts`, `flag`, `doubt`). Optionally, an entry also commits once every voter holds it.
+//!   A majority of voters that may have lost such entries elects no leader without the rest.
 //! - **Reads** (Diss. 6.4; `read`, `lease`). The leader confirms its leadership and returns its commit index. The
 //!   reader waits until it has applied that index.
 //! - **Read leases of followers** (`holder`, `grants`). For a short time, the leader commits nothing that the holder
@@ -30,7 +32,9 @@
 mod catch_up;
 mod contradiction;
 mod distance;
+mod doubt;
 mod election;
+mod flag;
 mod follower;
 mod grants;
 mod health;
@@ -49,6 +53,7 @@ mod progress;
 mod quorum;
 mod read;
 mod ready;
+mod receipts;
 mod reconfigure;
 mod recovering;
 mod resend;
@@ -67,16 +72,17 @@ pub(crate) use health::{AppendPolicy, Health};
 pub(crate) use holder::NoLease;
 pub(crate) use journal::{Decision, Denial, LeaderLoss, StepDown};
 pub use log::{CommittedConflict, Log};
-pub(crate) use message::LeaseMessage;
 pub use message::{
     AppendEntries, AppendEntriesResponse, Conflict, Envelope, Heartbeat, HeartbeatResponse, InstallSnapshot,
     InstallSnapshotResponse, LeaseEnvelope, Message, ReadIndex, ReadIndexResponse, RequestVote, TimeoutNow,
     VoteResponse,
 };
+pub(crate) use message::{LeaseMessage, MemoryMessage};
 pub use node::{FollowerStatus, ProposeError, Raft, Recovered, RoleName, Status, TransferError};
 pub use options::Options;
 pub use progress::Window;
 pub use ready::{ReadReady, Ready};
+pub(crate) use receipts::{DiskWait, SYNC_MAX_MS};
 pub use reconfigure::{Change, ChangeError};
 pub(crate) use skip::SKIP_DISTANCE_MIN;
 pub use types::{

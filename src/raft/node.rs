@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::catch_up::CatchUpStatus;
+use super::doubt::Doubt;
 use super::election::{Candidate, Phase};
+use super::flag::Flag;
 use super::follower::Follower;
 use super::health::{AppendPolicy, Succession};
 use super::journal::{Decision, StepDown};
@@ -19,6 +21,7 @@ use super::options::Options;
 use super::quorum::majority_value;
 use super::read::Reads;
 use super::ready::{Durability, Needs, ReadReady, Ready};
+use super::receipts::UNSYNCED_MAX;
 use super::recovering::Recovering;
 use super::snapshot::Chunks;
 use super::types::{
@@ -47,6 +50,16 @@ pub struct Recovered {
     pub entries: Vec<Entry>,
     /// The random ID assigned to the data directory at creation; 0 if there is none.
     pub incarnation: u64,
+}
+
+impl Recovered {
+    fn snapshot_header(&self) -> SnapshotHeader {
+        SnapshotHeader {
+            last: self.snapshot,
+            membership: self.membership.clone(),
+            membership_index: self.membership_index,
+        }
+    }
 }
 
 /// Why a proposal was not accepted. Nothing of it was appended.
@@ -129,6 +142,10 @@ pub struct Raft {
     /// See [`Raft::recall_committed`].
     pub(super) recalled_commit_index: Index,
     pub(super) is_contradicted: bool,
+    pub(super) flag: Flag,
+    pub(super) doubt: Doubt,
+    /// See [`UNSYNCED_MAX`].
+    pub(super) unsynced_max: u64,
     /// When the current term and vote became durable; cleared once a leader is heard from.
     pub(super) vote_written: Option<Ticks>,
     /// The number of this server's elections that timed out since it last knew a leader.
@@ -169,11 +186,7 @@ impl Raft {
         applied_memberships: &[Entry],
         now: Ticks,
     ) -> Raft {
-        let snapshot = SnapshotHeader {
-            last: recovered.snapshot,
-            membership: recovered.membership,
-            membership_index: recovered.membership_index,
-        };
+        let snapshot = recovered.snapshot_header();
         let memberships = memberships_after(&snapshot, applied_memberships.iter().chain(&recovered.entries));
         let log = Log::after(applied, applied_bytes, recovered.entries);
         let mut rng = Rng::new(options.seed);
@@ -204,6 +217,9 @@ impl Raft {
             has_lost_entries: false,
             recalled_commit_index: Index(0),
             is_contradicted: false,
+            flag: Flag::default(),
+            doubt: Doubt::default(),
+            unsynced_max: UNSYNCED_MAX,
             is_rejected: false,
             vote_written: None,
             undecided_elections: 0,
@@ -457,6 +473,7 @@ impl Raft {
         self.replicate();
         self.replicate_to_holders();
         self.send_receipt();
+        self.advance_memory_commits();
         self.send_awaited_commits();
         let committed = self.take_committed();
         let batch = self
@@ -489,6 +506,7 @@ impl Raft {
             || !self.ready_reads.is_empty()
             || !self.lease_messages.is_empty()
             || self.durability.has_more(&self.log)
+            || self.has_entries_to_offer()
     }
 
     fn take_committed(&mut self) -> Vec<Entry> {

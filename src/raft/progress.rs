@@ -25,6 +25,8 @@ pub(crate) struct Progress {
     /// The greatest index up to which the follower is known to hold the leader's log durably; in
     /// `[0, last_index]`.
     pub match_index: Index,
+    /// The same in memory, by its receipts in this session.
+    pub(super) received: Index,
     /// The next entry to send; in `[match_index + 1, last_index + 1]`.
     pub next_index: Index,
     /// How entries are sent.
@@ -168,6 +170,7 @@ impl Progress {
         Progress {
             match_index: Index(0),
             next_index,
+            received: Index(0),
             state: State::PROBE,
             session,
             last_response: now,
@@ -189,8 +192,17 @@ impl Progress {
     /// Whether the follower is waiting to learn of this commit index.
     #[inline]
     pub(super) fn awaits_commit(&self, commit_index: Index) -> bool {
-        (self.is_commit_listener || self.sent_commit < self.awaited_commit)
-            && self.sent_commit < commit_index.min(self.match_index)
+        self.awaits_commits() && self.sent_commit < commit_index.min(self.match_index)
+    }
+
+    /// The same, if it holds some of those entries only in memory.
+    pub(super) fn awaits_unsynced_commit(&self, commit_index: Index) -> bool {
+        self.awaits_commits() && self.sent_commit.max(self.match_index) < commit_index.min(self.received)
+    }
+
+    #[inline]
+    fn awaits_commits(&self) -> bool {
+        self.is_commit_listener || self.sent_commit < self.awaited_commit
     }
 
     /// Returns to probing after a rejection, timeout or reconnect.
@@ -333,7 +345,8 @@ impl Progress {
             || (matches!(self.state, State::Probe { .. }) && self.match_index < last_index)
     }
 
-    /// Whether flow control allows another request, with `waiting_bytes` of entries unsent.
+    /// Whether flow control allows another request, with `waiting_bytes` of entries unsent. A receipt ends the wait for
+    /// a larger batch, but only a sync frees the window.
     pub(crate) fn may_send(&self, window: Window, waiting_bytes: usize, now: Ticks) -> bool {
         match &self.state {
             State::Probe { outstanding, .. } => outstanding.is_none(),
@@ -346,7 +359,9 @@ impl Progress {
                 };
                 inflight.len() < window.max_requests
                     && inflight.iter().map(|sent| sent.bytes).sum::<usize>() < window.max_bytes
-                    && (waiting_bytes >= window.gather_bytes || now.since(last.at) >= BATCH_DELAY_MS)
+                    && (waiting_bytes >= window.gather_bytes
+                        || now.since(last.at) >= BATCH_DELAY_MS
+                        || last.last_index <= self.received)
             }
             State::Snapshot(_) => false,
         }

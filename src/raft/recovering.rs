@@ -75,6 +75,15 @@ impl Raft {
         }
     }
 
+    /// Forgets the index to resync up to, and requests another.
+    pub(super) fn renew_recovery_index(&mut self) {
+        if let Some(recovering) = &mut self.recovering
+            && recovering.until.take().is_some()
+        {
+            self.begin_recovery();
+        }
+    }
+
     /// A heartbeat names only an entry that this server acknowledged in the current term. If the log lacks it, the data
     /// directory was rolled back, and other persistent state may be lost too.
     pub(super) fn notice_lost_entries(&mut self, acknowledged: EntryId) {

@@ -12,7 +12,8 @@ use super::journal::StepDown;
 use super::node::{Raft, Role};
 use super::types::{Index, Term};
 
-/// The least distance of a skip: far more than leaders can append before they have skipped, a few entries per election.
+/// The least distance of a skip: far more than leaders can append before they have skipped. That is a few entries per
+/// election, or the padding of a gap.
 pub(crate) const SKIP_DISTANCE_MIN: u64 = 100_000;
 
 impl Raft {

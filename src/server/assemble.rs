@@ -246,6 +246,7 @@ fn service(
         max_memory_bytes: config.limits.max_memory.unwrap_or(0),
         request_timeout: config.limits.request_timeout(),
         fsync: config.storage.fsync,
+        commits_in_memory: commits_in_memory(config),
         users: config.auth.users.clone(),
         ..client::Options::default()
     };
@@ -299,6 +300,7 @@ fn machine_options(config: &Config) -> MachineOptions {
         history: config.storage.history,
         redis_mode: config.redis.mode,
         lease_reads: config.raft.lease_reads,
+        commits_in_memory: commits_in_memory(config),
         renames_digest: config.launch.directives.renames.digest(),
         cache_databases: config.cluster.cache_databases,
         delays_stop: config.node.stop_delay.is_some_and(|delay| !delay.is_zero()),
@@ -321,6 +323,11 @@ fn machine_options(config: &Config) -> MachineOptions {
         disk_wait_ms: to_ms(config.limits.disk_wait()),
         execution_limits: Some((limits::EXECUTION_MAX_BYTES as u64, to_ms(execution_time))),
     }
+}
+
+/// A node that runs as `redis-server` may have turned syncing off after the configuration was checked.
+fn commits_in_memory(config: &Config) -> bool {
+    config.raft.commits_in_memory && config.storage.fsync
 }
 
 fn raft_options(config: &Config) -> raft::Options {

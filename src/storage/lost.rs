@@ -14,7 +14,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::datadir::{self, BLANK_NAME, LOCK_NAME, LOG_DIR_NAME, VOLATILE_NAME, create_dir, identity};
+use super::datadir::{self, BLANK_NAME, LOCK_NAME, LOG_DIR_NAME, VOLATILE_NAME, create_dir, flag, identity};
 use super::error::{DiskError, OpenError, PersistError};
 use super::fs::{File, Fs};
 use super::{Committed, Storage, snapshot};
@@ -67,8 +67,9 @@ impl<F: Fs> Storage<F> {
 
     /// Returns one of the node's files that is missing, truncated or replaced.
     pub(crate) fn find_lost_file(&self) -> Option<PathBuf> {
-        let identity = identity::path(&self.options.dir);
+        let (identity, flag) = (identity::path(&self.options.dir), flag::path(&self.options.dir));
         self.lost_data_file()
+            .or_else(|| (self.is_flagged && !self.fs.exists(&flag)).then_some(flag))
             .or_else(|| (!self.fs.exists(&identity)).then_some(identity))
             .or_else(|| self.lost_lock_file())
             .or_else(|| self.wal.lost_mark())
@@ -124,6 +125,9 @@ impl<F: Fs> Storage<F> {
         }
         if self.is_volatile {
             create_if_missing(&fs, &log_dir.join(VOLATILE_NAME))?;
+        }
+        if self.is_flagged {
+            flag::write(&fs, &dir, true)?;
         }
         self.mark_origin()?;
         self.poisoned = None;

@@ -133,6 +133,8 @@ pub struct Storage<F: Fs = RealFs> {
     is_volatile: bool,
     /// Whether it has that of [`blank`].
     is_blank: bool,
+    /// Whether it has the flag of commits in memory.
+    is_flagged: bool,
     /// The disk error after which all writes are rejected.
     poisoned: Option<String>,
     /// The file of the lock, in a running node. It shows whether the directory is still this one.
@@ -247,6 +249,20 @@ impl<F: Fs> Storage<F> {
             ..self.identity.clone()
         };
         self.replace_identity(identity)
+    }
+
+    /// Durably sets or clears the flag of commits in memory. Public for the simulator only.
+    #[doc(hidden)]
+    pub fn write_flag(&mut self, is_set: bool) -> Result<(), PersistError> {
+        self.check_not_poisoned()?;
+        let written = datadir::flag::write(&self.fs, &self.options.dir, is_set);
+        self.remember_failure(written.map_err(PersistError::from))?;
+        self.is_flagged = is_set;
+        Ok(())
+    }
+
+    pub(crate) fn is_flagged(&self) -> bool {
+        self.is_flagged
     }
 
     /// Durably records the node's cluster. Idempotent.

@@ -80,7 +80,7 @@ use crate::base::words::nonzero;
 use crate::base::{counter::Counter, lock};
 use crate::kv::FeatureLevel;
 use crate::net::{LogLimit, Resolver, SocketOptions, Tls};
-use crate::raft::{Envelope, Index, LeaseEnvelope, LeaseMessage, NodeId, Term};
+use crate::raft::{Envelope, Index, LeaseEnvelope, NodeId, Term};
 use crate::wire::checksum::Mismatch;
 pub use crate::wire::join::Profile;
 pub use crate::wire::member::{Release, Report};
@@ -416,14 +416,12 @@ impl Transport {
         link.is_some_and(|link| link.push(0, Packet::Report(report)))
     }
 
-    /// Sends a message about a read lease on the connection of the related Raft messages: the one that the leader has
-    /// dialed. It may be lost.
+    /// Sends a message about a read lease or commits in memory on the connection of the related Raft messages: the one
+    /// that the leader or the candidate has dialed. It may be lost.
     pub(crate) fn send_lease(&self, envelope: LeaseEnvelope) {
-        let link = match envelope.message {
-            LeaseMessage::Grant { .. } => self.shared.state().dialed(envelope.to),
-            LeaseMessage::Request { .. } | LeaseMessage::Receipt { .. } => {
-                self.shared.state().inbound.get(&envelope.to).cloned()
-            }
+        let link = match envelope.message.is_dialed() {
+            true => self.shared.state().dialed(envelope.to),
+            false => self.shared.state().inbound.get(&envelope.to).cloned(),
         };
         let packet = Packet::Lease(envelope.term, envelope.message);
         self.shared

@@ -120,6 +120,9 @@ pub(crate) struct Position {
     pub(crate) anchor: Bytes,
     #[prost(message, optional, tag = "5")]
     pub(crate) received: Option<Received>,
+    /// The applied index of a node that commits in memory, and otherwise 0. The client has seen no later state.
+    #[prost(uint64, tag = "6")]
+    pub(crate) seen: u64,
 }
 
 /// The last message that a subscriber has.

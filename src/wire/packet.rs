@@ -23,7 +23,7 @@ pub(crate) enum Packet {
     Founded(ClusterId),
     /// The sender's health.
     Report(Report),
-    /// A message about a read lease, with the sender's term.
+    /// A message about a read lease or commits in memory, with the sender's term.
     Lease(Term, LeaseMessage),
     /// A frame of a join exchange.
     Join(Box<Join>),

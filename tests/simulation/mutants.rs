@@ -109,6 +109,7 @@ fn check(arguments: &Arguments) -> bool {
         for simulation in [
             run_mixed,
             run_single_fault,
+            run_blackout,
             world::run_joining,
             world::run_shard,
             world::run_proxied,
@@ -256,6 +257,10 @@ fn run_mixed(seed: u64, trace: bool) -> Result<world::Report, String> {
 
 fn run_single_fault(seed: u64, trace: bool) -> Result<world::Report, String> {
     world::run_single_fault(seed, [3, 5, 7][(seed % 3) as usize], trace)
+}
+
+fn run_blackout(seed: u64, trace: bool) -> Result<world::Report, String> {
+    world::run_blackout(seed, [3, 5, 7][(seed % 3) as usize], trace)
 }
 
 /// Extracts the name of the failed check, or the text of a node's own assertion, from a panic message.

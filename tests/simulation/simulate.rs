@@ -9,6 +9,7 @@
 //! cargo simulate --seeds 10000 --shard         # a shard that is fenced under faults
 //! cargo simulate --seeds 5000 --proxy          # clients that never retry, behind a proxy
 //! cargo simulate --seeds 1000 --single-fault   # only the last phase of each seed
+//! cargo simulate --seeds 5000 --blackout       # only the crashes of all voters that commit in memory
 //! cargo simulate --scenario deposed_leader     # a script, with other random delays
 //! ```
 //!
@@ -69,6 +70,9 @@ struct Arguments {
     /// Run only the last phase of each seed, which has a single fault.
     #[arg(long, conflicts_with_all = ["joining", "shard", "scenario", "leases"])]
     single_fault: bool,
+    /// Run only the phase in which all voters crash while they commit in memory.
+    #[arg(long, conflicts_with_all = ["joining", "shard", "proxy", "single_fault", "scenario", "leases"])]
+    blackout: bool,
     /// Run the script with this name from tests/simulation/scenarios.
     #[arg(long, value_parser = script, conflicts_with_all = ["nodes", "joining", "shard", "twice"])]
     scenario: Option<String>,
@@ -113,6 +117,7 @@ impl Arguments {
             false if self.shard => world::run_shard(seed, self.trace),
             false if self.proxy => world::run_proxied(seed, self.trace),
             false if self.single_fault => world::run_single_fault(seed, nodes, self.trace),
+            false if self.blackout => world::run_blackout(seed, nodes, self.trace),
             false => run(seed, nodes, self.trace),
         };
         let report = once()?;
@@ -164,6 +169,9 @@ struct Sum {
     resumptions: usize,
     healthy_requests: usize,
     single_fault_requests: usize,
+    unsynced_commits: u64,
+    lost_entries: u64,
+    cut_short: usize,
 }
 
 fn main() -> ExitCode {
@@ -267,6 +275,9 @@ impl Sum {
         self.resumptions += report.resumptions;
         self.healthy_requests += report.healthy_requests;
         self.single_fault_requests += report.single_fault_requests;
+        self.unsynced_commits += report.unsynced_commits;
+        self.lost_entries += report.lost_entries;
+        self.cut_short += usize::from(report.is_cut_short);
     }
 
     fn tell(&self, begin: Instant, violations: usize) {
@@ -277,7 +288,8 @@ impl Sum {
              {} failed, {} of unknown outcome; {} entries, {} terms, {} changes of the membership, {} snapshots \
              installed, {} recoveries, {} replays, {} expired fields, {} evicted keys, {} probes of ready nodes, \
              {} takeovers by priority, {} checked waits, {} reads of due keys, {} local reads on followers; \
-             {} requests to healthy clusters, {} through single faults; {} resumptions; {} histories not judged",
+             {} requests to healthy clusters, {} through single faults; {} resumptions; \
+             {} commits in memory, {} of them lost, {} runs cut short by that mode; {} histories not judged",
             self.seeds + violations as u64,
             self.latest,
             self.at_least_once,
@@ -302,6 +314,9 @@ impl Sum {
             self.healthy_requests,
             self.single_fault_requests,
             self.resumptions,
+            self.unsynced_commits,
+            self.lost_entries,
+            self.cut_short,
             self.undecided
         );
     }

@@ -48,7 +48,8 @@ pub(super) async fn restore(
     if last.answered.max(last.kept) > COUNT_MAX || position.queued > last.answered {
         return Err(malformed());
     }
-    if opening.sent > 0 && last.floor > cx.service.node.links().journal().applied() {
+    let journal = cx.service.node.links().journal();
+    if opening.sent > 0 && (last.floor > journal.applied() || journal.has_gap_after(position.seen)) {
         return Err(err("the cluster has lost entries that it had committed"));
     }
     if opening.sent > 0 && cx.service.node.links().was_killed(link.id) {

@@ -38,7 +38,8 @@ pub(crate) fn render(page: &Page, status: &Status, service: &Service, client: &C
             let layout = |_| Layout::sharded(&service.node.directory().map(), status.node);
             discovery::render(query, &topology, service.node.shard().map(layout))
         }
-        Page::Wait { is_synced, .. } => wait_reply(replicas(status, *is_synced), *is_synced, service),
+        Page::Wait { is_synced: true, .. } => synced_reply(presumed_synced(status, service), status, service),
+        Page::Wait { .. } => Reply::Integer(replicas(status)).into(),
         Page::LastSave => Reply::Integer(last_save(status, service) as i64).into(),
         Page::MemoryStats => memory_stats(status, service),
         Page::MemoryDoctor => Response::Lines(doctor(status, service)),
@@ -169,11 +170,9 @@ pub(super) fn leader_address(status: &Status) -> (&str, u16) {
 }
 
 /// How many followers are known to hold all acknowledged writes. Only the leader can vouch for more than a majority.
-/// With `besides_first`, one more member must have them, and the status does not show whether the leader does.
-pub(super) fn replicas(status: &Status, besides_first: bool) -> i64 {
-    let voters = status.members.iter().filter(|member| member.voter).count();
-    if status.role != Role::Leader || besides_first {
-        return (voters / 2) as i64;
+fn replicas(status: &Status) -> i64 {
+    if status.role != Role::Leader {
+        return rest_of_majority(status);
     }
     let others = status.members.iter().filter(|member| member.id != status.node);
     let has_all = |member: &&Member| {
@@ -181,16 +180,28 @@ pub(super) fn replicas(status: &Status, besides_first: bool) -> i64 {
             .progress
             .is_some_and(|progress| progress.match_index >= status.commit)
     };
-    others.filter(has_all).count().max(voters / 2) as i64
+    rest_of_majority(status).max(others.filter(has_all).count() as i64)
 }
 
-/// The reply to WAIT, or to WAITAOF, whose two numbers add up to the members that have synced the writes.
-pub(super) fn wait_reply(replicas: i64, is_synced: bool, service: &Service) -> Response {
-    let copies = if service.syncs() { [1, replicas] } else { [0, 0] };
-    match is_synced {
-        true => Reply::List(copies.map(Reply::Integer).into()).into(),
-        false => Reply::Integer(replicas).into(),
+/// How many voters form a majority with one more.
+pub(super) fn rest_of_majority(status: &Status) -> i64 {
+    (status.members.iter().filter(|member| member.voter).count() / 2) as i64
+}
+
+/// How many members besides the first have synced all acknowledged writes, without asking the leader.
+pub(super) fn presumed_synced(status: &Status, service: &Service) -> i64 {
+    match service.options.commits_in_memory {
+        true => 0,
+        false => rest_of_majority(status),
     }
+}
+
+/// The reply to WAITAOF, whose two numbers add up to the members that have synced the writes. Fewer than a majority
+/// count as none.
+pub(super) fn synced_reply(replicas: i64, status: &Status, service: &Service) -> Response {
+    let is_durable = service.syncs() && replicas >= rest_of_majority(status);
+    let copies = if is_durable { [1, replicas] } else { [0, 0] };
+    Reply::List(copies.map(Reply::Integer).into()).into()
 }
 
 /// MEMORY STATS: those of Redis's figures that are known here. The resident size stands for the allocated memory.

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::pages::{rejection, render, replicas, wait_reply};
+use super::pages::{presumed_synced, rejection, render, rest_of_majority, synced_reply};
 use crate::client::Service;
 use crate::client::commands::Page;
 use crate::client::commands::discovery::Discovery;
 use crate::client::discovery::Topology;
 use crate::client::protocol::reply::Response;
 use crate::client::service::registry::Client;
+use crate::kv::Reply;
 use crate::node::{Node, Outcome, RedisMode, Replication, Status, Task};
 use crate::raft::Index;
 
@@ -36,14 +37,18 @@ pub(crate) async fn settle(
                 0 => limit,
                 ms => limit.min(Duration::from_millis(*ms)),
             };
-            // A majority has synced every acknowledged write, but only the leader is certain to have applied it.
-            let mut known = if *is_synced { replicas(&status, true) } else { 0 };
-            let _ = timeout(
-                limit,
-                await_replicas(node, i64::from(*count), *is_synced, &mut known),
-            )
-            .await;
-            return wait_reply(known, *is_synced, service);
+            // A majority holds every acknowledged write, but only the leader is certain to have applied it.
+            let mut known = if *is_synced {
+                presumed_synced(&status, service)
+            } else {
+                0
+            };
+            let synced = is_synced.then(|| rest_of_majority(&status));
+            let _ = timeout(limit, await_replicas(node, i64::from(*count), synced, &mut known)).await;
+            return match is_synced {
+                true => synced_reply(known, &status, service),
+                false => Reply::Integer(known).into(),
+            };
         }
         // Clients ask just after they lost the leader, and some give up if no node names another.
         Page::Discovery(query)
@@ -93,9 +98,9 @@ async fn await_shards(node: &Node) {
     }
 }
 
-/// Updates `known` until `wanted` followers, or all responsive ones, have stored what was committed at the start, and
-/// have applied it unless only `is_synced` counts.
-async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i64) -> Option<()> {
+/// Updates `known` until `wanted` followers, or all responsive ones, have stored and applied what was committed at the
+/// start. With `synced`, only storing counts, and it waits for at least that many.
+async fn await_replicas(node: &Node, wanted: i64, synced: Option<i64>, known: &mut i64) -> Option<()> {
     let ask = async |task| match node.ask(task).await? {
         Outcome::Reply(reply) => Replication::from_reply(&reply),
         _ => None,
@@ -103,8 +108,8 @@ async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i
     let (mut index, mut pause) = (Index(0), Duration::from_millis(1));
     loop {
         let Some(stored) = ask(Task::Replication(index)).await else {
-            // A majority has stored the writes in any case, but it need not have applied them.
-            if is_synced || *known >= wanted {
+            // A majority that has stored the writes need not have applied them.
+            if *known >= synced.unwrap_or(wanted) {
                 return None;
             }
             sleep(PAUSE_MAX).await;
@@ -112,7 +117,7 @@ async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i
         };
         index = stored.index;
         let (mut complete, mut catching_up) = (stored.complete, stored.catching_up);
-        if !is_synced {
+        if synced.is_none() {
             let Some(applied) = ask(Task::Applied(index)).await else {
                 sleep(PAUSE_MAX).await;
                 continue;
@@ -123,7 +128,7 @@ async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i
             );
         }
         *known = complete.max(*known);
-        if *known >= wanted || catching_up == 0 {
+        if (*known >= wanted || catching_up == 0) && *known >= synced.unwrap_or(0) {
             return Some(());
         }
         sleep(pause).await;
@@ -134,7 +139,7 @@ async fn await_replicas(node: &Node, wanted: i64, is_synced: bool, known: &mut i
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{Code, Reply};
+    use crate::kv::Code;
     use crate::node::{Answer, Stamp};
 
     #[tokio::test]
@@ -153,7 +158,7 @@ mod tests {
                 }
             });
             let mut known = 0;
-            await_replicas(&node, 2, false, &mut known).await;
+            await_replicas(&node, 2, None, &mut known).await;
             assert_eq!(known, 2, "request {rejected}");
         }
     }

@@ -42,6 +42,8 @@ pub struct Options {
     pub request_timeout: Duration,
     /// `storage.fsync`.
     pub fsync: bool,
+    /// `raft.commit_mode` is `memory`.
+    pub commits_in_memory: bool,
     /// The limit on requests and replies that all connections hold, beyond a small allowance for each. Requests over
     /// 1 MiB may take half as much again, plus one request. Slow readers may also pin half as much old data, plus one
     /// copy of the data set.
@@ -68,6 +70,7 @@ impl Default for Options {
             max_memory_bytes: 0,
             request_timeout: Duration::from_secs(4),
             fsync: true,
+            commits_in_memory: false,
             buffered_max_bytes: BUFFERED_MAX_BYTES,
             users: None,
             tls: None,

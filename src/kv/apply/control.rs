@@ -26,6 +26,9 @@ pub enum Control {
         /// 0 if no node may hold such a lease.
         hold_ms: u64,
     },
+    /// Follows a crash of all voters that may have lost committed entries. No-ops fill their indexes, so a client may
+    /// have seen another state at any earlier index. Needs feature level 9.
+    Gap,
 }
 
 impl Control {
@@ -35,6 +38,7 @@ impl Control {
             Control::RaiseLevel(_) => FeatureLevel::BASE,
             Control::SetClockOffset(_) | Control::ExtendLeases { .. } => FeatureLevel::V2,
             Control::SetReadLease { .. } => FeatureLevel::V7,
+            Control::Gap => FeatureLevel::V9,
         }
     }
 }
@@ -60,6 +64,10 @@ impl Store {
                 self.settings.read_lease_hold_ms = hold_ms;
                 Reply::Ok
             }
+            Control::Gap => {
+                self.settings.last_gap = index;
+                Reply::Ok
+            }
             Control::SetClockOffset(offset_ms) => {
                 self.settings.clock_offset_ms = offset_ms;
                 Reply::Ok
@@ -78,4 +86,33 @@ impl Store {
 pub(in crate::kv) fn level_too_low(needed: FeatureLevel) -> Reply {
     let text = format!("this command {} {needed}; nothing was done", Error::NEEDS_LEVEL);
     Reply::error(Code::Err, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{History, Restore};
+
+    #[test]
+    fn a_gap_ends_the_history_and_is_hashed_and_kept_in_snapshots() {
+        let (mut store, mut history) = (Store::at_level(FeatureLevel::V9), History::new(0));
+        store.advance(1);
+        store.record_changes(&mut history);
+        let (hash, mut cursor) = (store.hash(), history.cursor(Some(1)).unwrap());
+        assert_eq!(store.apply_control(2, 0, &Control::Gap), Reply::Ok);
+        store.record_changes(&mut history);
+        assert_ne!(store.hash(), hash);
+        let error = history.read(&mut cursor, b"", &mut Vec::new()).unwrap_err();
+        assert_eq!(error.code, Code::Compacted);
+        store.advance(3);
+        store.record_changes(&mut history);
+        assert!(history.cursor(Some(1)).is_err() && history.cursor(Some(2)).is_ok());
+
+        let mut restore = Restore::new();
+        store
+            .view()
+            .chunks()
+            .for_each(|chunk| restore.push(chunk).unwrap());
+        assert_eq!(restore.finish().unwrap().last_gap(), Some(2));
+    }
 }

@@ -16,6 +16,9 @@ impl LogEntry {
             LogEntry::Write(write) => return describe_write(write),
             LogEntry::Control(Control::RaiseLevel(level)) => format!("# raises the feature level to {level}"),
             LogEntry::Control(Control::SetClockOffset(_)) => "# corrects cluster time".into(),
+            LogEntry::Control(Control::Gap) => {
+                "# follows a crash of all voters, which may have lost writes".into()
+            }
             LogEntry::Control(Control::SetReadLease { hold_ms }) => {
                 format!("# sets the hold time of read leases to {hold_ms} ms")
             }

@@ -165,6 +165,18 @@ impl Mutation {
         self.has(DELETES_IN_BULK) || steps.any(Mutation::deletes_in_bulk)
     }
 
+    /// See `Write::needs_sync`.
+    pub(super) fn needs_sync(&self) -> bool {
+        match self {
+            Mutation::Op(op) => op.has(NEEDS_SYNC) || matches!(op.scope(), Scope::Everything),
+            Mutation::Transaction { steps, .. } => steps
+                .iter()
+                .filter_map(Statement::mutation)
+                .any(Mutation::needs_sync),
+            Mutation::Set(_) | Mutation::Script(_) => false,
+        }
+    }
+
     /// The error for a mutation that is invalid in any state.
     pub(in crate::kv) fn validation_error(&self, limits: &SizeLimits) -> Option<Reply> {
         match self {
@@ -279,6 +291,28 @@ impl Mutation {
         match &steps[..] {
             [Statement::Write(mutation)] => mutation.clone(),
             _ => Mutation::Transaction { watched, steps },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_writes_that_administer_or_renew_a_lease_need_a_sync() {
+        for (line, needs_sync) in [
+            ("SET k v", false),
+            ("RPUSH q a; DEL k", false),
+            ("LEASE GRANT 1000", false),
+            ("LEASE KEEPALIVE 7", true),
+            ("LEASE KEEPALIVE 7; SET k v NX LEASE 7", true),
+            ("FLUSHALL", true),
+            ("FLUSHDB", true),
+            ("FUNCTION FLUSH", true),
+            ("IMPORT BEGIN", true),
+        ] {
+            assert_eq!(Mutation::parse(line).needs_sync(), needs_sync, "{line}");
         }
     }
 }

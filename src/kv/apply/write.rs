@@ -236,6 +236,12 @@ impl Write {
         self.dedup.as_deref()
     }
 
+    /// Whether it must be on a majority of the disks before it commits, whatever the commit mode. That protects users,
+    /// settings and fences, the sessions of `import` and `undo`, and the lease of `lock`.
+    pub(crate) fn needs_sync(&self) -> bool {
+        matches!(self.dedup(), Some(Dedup::Seq { .. })) || self.mutation.needs_sync()
+    }
+
     /// A hash that a write under `ONCE` or `SEQ` shares with its retries.
     pub(crate) fn retry_id(&self) -> Option<u64> {
         self.dedup().map(|dedup| match dedup {

@@ -32,7 +32,7 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        10 => BASE("FLUSHDB") FlushAll {} in Scope::AllKeys, DELETES_IN_BULK | ONLY_REMOVES;
+        10 => BASE("FLUSHDB") FlushAll {} in Scope::AllKeys, DELETES_IN_BULK | ONLY_REMOVES | NEEDS_SYNC;
         12 => BASE("# sets the cluster's ID") Bootstrap { cluster_id: [u8; 16] } in Scope::Internal, NO_DEDUP;
         32 => V3("SELECT") Select { db: DbIndex } in Scope::Keys(&[]), ONLY_REMOVES;
         33 => V3("FLUSHALL") FlushDatabases {}

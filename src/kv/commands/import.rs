@@ -60,9 +60,10 @@ impl<A: Parsed> CommandSpec<A> {
 
 operations! {
     writes {
-        205 => V4("IMPORT") BeginImport {} in Scope::Owned(Access::Create);
+        205 => V4("IMPORT") BeginImport {} in Scope::Owned(Access::Create), NEEDS_SYNC;
         // If an import has filled the disks, no key can be deleted without this.
-        206 => V4("IMPORT") TakeOverImport { keeps_copy: bool } in Scope::Owned(Access::Create), ONLY_REMOVES;
+        206 => V4("IMPORT") TakeOverImport { keeps_copy: bool }
+            in Scope::Owned(Access::Create), ONLY_REMOVES | NEEDS_SYNC;
         207 => V4("IMPORT") MarkCopy { is_complete: bool }
             in Scope::Everything, CONFLICTS_WITH_IMPORT | when(!is_complete, ONLY_REMOVES);
         208 => V4("IMPORT") EndImport {} in Scope::Everything, CONFLICTS_WITH_IMPORT | ONLY_REMOVES;

@@ -57,7 +57,8 @@ impl<A: Parsed> CommandSpec<A> {
 operations! {
     writes {
         40 => BASE("LEASE GRANT") GrantLease { ttl_ms: u64 } in Scope::Owned(Access::Create);
-        41 => BASE("LEASE KEEPALIVE") RenewLease { id: u64 } in Scope::Owned(Access::UseLease(*id)), ADDS_NO_DATA;
+        41 => BASE("LEASE KEEPALIVE") RenewLease { id: u64 }
+            in Scope::Owned(Access::UseLease(*id)), ADDS_NO_DATA | NEEDS_SYNC;
         42 => BASE("LEASE REVOKE") RevokeLease { id: u64 } in Scope::Owned(Access::ControlLease(*id)), ONLY_REMOVES;
         43 => BASE("# restarts the TTLs of all leases") RenewLeases {} in Scope::Internal, NO_DEDUP;
         218 => V4("LEASE GRANT with KEY") GrantLeaseIn { ttl_ms: u64, slot: u64 } in Scope::Owned(Access::Create);

@@ -9,13 +9,16 @@ use crate::kv::{Shard, Split, Store, UpdateWaiters, WaiterId};
 
 operations! {
     writes {
-        216 => V4("shard.slots") AssignSlots { slots: SlotRange } in Scope::Internal, ONLY_REMOVES;
+        216 => V4("shard.slots") AssignSlots { slots: SlotRange }
+            in Scope::Internal, ONLY_REMOVES | NEEDS_SYNC;
         // The range confirms that the operator has reached the intended cluster.
-        217 => V4("RAFT FENCE") Fence { slots: SlotRange } in Scope::Internal, ONLY_REMOVES;
-        233 => V5("the list of shards") SetRoster { roster: Bytes } in Scope::Internal, ONLY_REMOVES;
+        217 => V4("RAFT FENCE") Fence { slots: SlotRange } in Scope::Internal, ONLY_REMOVES | NEEDS_SYNC;
+        233 => V5("the list of shards") SetRoster { roster: Bytes }
+            in Scope::Internal, ONLY_REMOVES | NEEDS_SYNC;
         234 => V5("RAFT SPLIT FENCE") BeginSplit { source: [u8; 16], parts: Vec<(SlotRange, Bytes)> }
-            in Scope::Internal, ONLY_REMOVES;
-        239 => V5("RAFT SPLIT COMPLETE") CompleteSplit { source: [u8; 16] } in Scope::Internal, ONLY_REMOVES;
+            in Scope::Internal, ONLY_REMOVES | NEEDS_SYNC;
+        239 => V5("RAFT SPLIT COMPLETE") CompleteSplit { source: [u8; 16] }
+            in Scope::Internal, ONLY_REMOVES | NEEDS_SYNC;
     }
     reads {}
 }

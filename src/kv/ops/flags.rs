@@ -52,6 +52,8 @@ pub(in crate::kv) const EDITS_PENDING: OpFlags = 1 << 18;
 pub(in crate::kv) const UNKNOWN_MEMORY: OpFlags = 1 << 19;
 /// It gives whole values another key or database.
 pub(in crate::kv) const RENAMES: OpFlags = 1 << 20;
+/// It never commits in memory, although its scope is not everything. See `Write::needs_sync`.
+pub(in crate::kv) const NEEDS_SYNC: OpFlags = 1 << 21;
 /// This read returns no value, so it does not protect its keys from eviction.
 pub(in crate::kv) const ONLY_INSPECTS: OpFlags = 1 << 22;
 /// It changes part of the string at its key. See `StringCopies`.

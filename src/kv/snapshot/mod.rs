@@ -64,6 +64,8 @@
 //!
 //! **Last backup.** From level 9, a chunk of kind 68 follows that once a backup is recorded: `Unix milliseconds`.
 //!
+//! **Last gap.** From level 9, a chunk of kind 69 follows that once a gap has been applied: `index`.
+//!
 //! **Ropes.** A string that is held as a rope also makes all records of kind 8, and has the type byte 128.
 //!
 //! **Validation.** [`Restore`] checks each chunk on arrival and the whole state at the end. It allocates for the bytes
@@ -110,6 +112,7 @@ const SPLIT: u8 = 65;
 const READ_LEASE: u8 = 66;
 const CONFIGURED_CACHE: u8 = 67;
 const LAST_BACKUP: u8 = 68;
+const LAST_GAP: u8 = 69;
 const WAITERS: u8 = 70;
 
 /// The type byte of a string that is held as a rope. The other type bytes are those of `ValueType`.

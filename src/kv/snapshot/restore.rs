@@ -10,9 +10,9 @@ use super::listing::{Content, Listing};
 use super::part::{Part, destination};
 use super::{
     CACHE, CACHED_REPLIES, CONFIGURED_CACHE, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD, IMPORT,
-    LAST_BACKUP, LEASES, LIBRARIES, POPS, READ_LEASE, RECORDS, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS,
-    SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL,
-    WAITERS,
+    LAST_BACKUP, LAST_GAP, LEASES, LIBRARIES, POPS, READ_LEASE, RECORDS, REDELIVER_KEYS, ROPE, ROSTER,
+    SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES, TOKENS, TYPED_RECORDS, USERS, VERSION,
+    VERSION_WITH_LEVEL, WAITERS,
 };
 use crate::base::slot::SlotRange;
 use crate::kv::apply::encoding::entry::level;
@@ -289,6 +289,7 @@ impl Restore {
             CONFIGURED_CACHE => settings.configured_cache = reader.number()?,
             READ_LEASE => settings.read_lease_hold_ms = reader.number()?,
             LAST_BACKUP => settings.last_backup_ms = reader.number()?,
+            LAST_GAP => settings.last_gap = reader.number()?,
             _ => self.store.set_cache(reader.field()?),
         }
         reader.end()
@@ -759,7 +760,7 @@ fn level_of_setting(kind: u8) -> Option<FeatureLevel> {
         EVICTION => Some(FeatureLevel::V5),
         READ_LEASE => Some(FeatureLevel::V7),
         CONFIGURED_CACHE => Some(FeatureLevel::V8),
-        LAST_BACKUP => Some(FeatureLevel::V9),
+        LAST_BACKUP | LAST_GAP => Some(FeatureLevel::V9),
         _ => None,
     }
 }

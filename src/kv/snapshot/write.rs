@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     CACHE, CACHED_REPLIES, CHUNK_BYTES, CONFIGURED_CACHE, DATABASE, DATABASE_COUNT, DELIVERY, EVICTION, HEAD,
-    IMPORT, LAST_BACKUP, LEASES, LIBRARIES, POPS, READ_LEASE, RECORD_HEAD_MAX_BYTES, RECORDS,
+    IMPORT, LAST_BACKUP, LAST_GAP, LEASES, LIBRARIES, POPS, READ_LEASE, RECORD_HEAD_MAX_BYTES, RECORDS,
     RECORDS_AND_LEASES, REDELIVER_KEYS, ROPE, ROSTER, SCRIPTS, SESSIONS, SHARD, SPLIT, STREAM_NODE_ENTRIES,
     TOKENS, TYPED_RECORDS, USERS, VERSION, VERSION_WITH_LEVEL, WAITERS,
 };
@@ -48,6 +48,7 @@ impl View {
             self.eviction().map(Item::Eviction),
             self.read_lease_hold_ms().map(Item::ReadLease),
             self.last_backup_ms().map(Item::LastBackup),
+            self.last_gap().map(Item::LastGap),
             (added > 0).then_some(Item::DatabaseCount(added)),
         ];
         items.into_iter().flatten()
@@ -176,6 +177,7 @@ enum Item<'a> {
     Eviction(Eviction),
     ReadLease(u64),
     LastBackup(u64),
+    LastGap(u64),
     Shard((Shard, u64)),
     Roster(&'a [u8]),
     Split(&'a [u8]),
@@ -214,6 +216,7 @@ impl<'a> Item<'a> {
             Item::Eviction(_) => EVICTION,
             Item::ReadLease(_) => READ_LEASE,
             Item::LastBackup(_) => LAST_BACKUP,
+            Item::LastGap(_) => LAST_GAP,
             Item::Shard(_) => SHARD,
             Item::Roster(_) => ROSTER,
             Item::Split(_) => SPLIT,
@@ -282,8 +285,8 @@ impl<'a> Item<'a> {
             Item::StreamNodeEntries(count) => put_setting(out, &u64::from(*count)),
             Item::Cache(databases) => put_setting(out, *databases),
             Item::Eviction(eviction) => put_setting(out, eviction),
-            Item::ReadLease(number) | Item::ConfiguredCache(number) | Item::LastBackup(number) => {
-                put_setting(out, number)
+            Item::ReadLease(n) | Item::ConfiguredCache(n) | Item::LastBackup(n) | Item::LastGap(n) => {
+                put_setting(out, n)
             }
             Item::Shard(shard) => put_setting(out, shard),
             Item::Import(import) => put_setting(out, import),

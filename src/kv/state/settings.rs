@@ -33,6 +33,8 @@ pub(in crate::kv) struct Settings {
     pub(in crate::kv) read_lease_hold_ms: u64,
     /// See [`Store::last_backup_ms`]; 0 for none.
     pub(in crate::kv) last_backup_ms: u64,
+    /// See [`Store::last_gap`]; 0 for none.
+    pub(in crate::kv) last_gap: u64,
 }
 
 impl Settings {
@@ -77,6 +79,10 @@ impl Settings {
             0 => weight,
             at_ms => hash_words([weight, u64::from_le_bytes(*b"backedup"), at_ms]),
         };
+        let weight = match self.last_gap {
+            0 => weight,
+            index => hash_words([weight, u64::from_le_bytes(*b"last gap"), index]),
+        };
         match (self.added_databases, self.stream_node_entries) {
             (0, None) => weight,
             (added, None) => hash_words([weight, added.into()]),
@@ -100,6 +106,12 @@ impl Store {
     #[inline]
     pub(crate) fn read_lease_hold_ms(&self) -> u64 {
         self.settings.read_lease_hold_ms
+    }
+
+    /// The index of the last [`Control::Gap`](crate::kv::Control::Gap).
+    #[inline]
+    pub(crate) fn last_gap(&self) -> Option<u64> {
+        Some(self.settings.last_gap).filter(|index| *index > 0)
     }
 
     /// Converts a log time to Unix time.

@@ -21,9 +21,13 @@ pub(crate) struct Protection {
     pub cache_databases: Vec<u16>,
     /// This node's `raft.read_mode`.
     pub read_mode: String,
+    /// Whether its `raft.commit_mode` is `memory`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub commits_in_memory: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_backup: Option<LastBackup>,
-    /// One for each setting that differs between the members. They are no problems, and leave the node ready.
+    /// One for each setting that differs between the members or has no effect. They are no problems, and leave the node
+    /// ready.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -71,7 +75,11 @@ impl fmt::Display for Protection {
             (Some(policy), 1) => write!(out, "evicts from database {numbers} ({policy})")?,
             (Some(policy), _) => write!(out, "evicts from databases {numbers} ({policy})")?,
         }
-        write!(out, "; {} reads", self.read_mode)
+        write!(out, "; {} reads", self.read_mode)?;
+        match self.commits_in_memory {
+            true => write!(out, "; commits in memory"),
+            false => Ok(()),
+        }
     }
 }
 

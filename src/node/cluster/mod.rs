@@ -3,6 +3,7 @@
 mod absence;
 mod backlog;
 mod clocks;
+mod commit_mode;
 mod configured;
 mod confirmations;
 mod directory;
@@ -28,6 +29,7 @@ mod space;
 pub(crate) use absence::Absences;
 pub(crate) use backlog::Backlog;
 pub(crate) use clocks::{ClockSync, wall_clock_error_ms, would_advance_time};
+pub(crate) use commit_mode::review_commit_mode;
 pub(crate) use configured::{cache_problem, configure_settings, delivery_problem};
 pub(crate) use confirmations::Confirmations;
 pub(crate) use directory::{Directory, ShardMap, ShardView, uncovered};

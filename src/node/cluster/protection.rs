@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::commit_mode::commit_warning;
 use crate::base::units;
 use crate::kv::{DbIndex, Policy};
 use crate::node::api::{LastBackup, Protection, RedisMode};
@@ -21,7 +22,12 @@ const MEMORY_TOLERANCE: u64 = 10;
 type Row = (&'static str, fn(&CommonSettings) -> u64, fn(u64) -> String);
 
 const RESIDENT_MEMORY: &str = "limits.max_resident_memory";
-const ROWS: [Row; 7] = [
+const ROWS: [Row; 8] = [
+    (
+        "raft.commit_mode",
+        |all| all.commits_in_memory.into(),
+        |value| if value > 0 { "memory" } else { "disk" }.into(),
+    ),
     (
         "raft.read_mode",
         |all| all.lease_reads.into(),
@@ -44,6 +50,7 @@ pub(crate) fn common_settings(cx: &Context) -> CommonSettings {
     let settings = &cx.options;
     CommonSettings {
         lease_reads: settings.lease_reads,
+        commits_in_memory: settings.commits_in_memory,
         redis_mode: cx.redis_mode() as u32,
         history_ms: settings.history.unwrap_or(HISTORY_DEFAULT).as_millis() as u64,
         max_resident_bytes: cx.memory.limit().map_or(0, Limit::shown_bytes),
@@ -61,17 +68,19 @@ pub(crate) fn protection(cx: &Context) -> Protection {
     let others = cx.member_reports();
     let mut members = BTreeMap::from_iter(others.filter_map(|(id, last)| Some((id, last.report.settings?))));
     members.insert(cx.raft.id(), common_settings(cx));
+    let differences = ROWS.iter().filter_map(|row| difference(row, &members));
     Protection {
         failures_tolerated: failures_tolerated(cx),
         delivery: cx.store.delivery_mode().name().into(),
         eviction_policy: (policy != Policy::NoEviction).then(|| policy.name().into()),
         cache_databases: caches.into_iter().map(DbIndex::get).collect(),
         read_mode: read_mode(cx.options.lease_reads).into(),
+        commits_in_memory: cx.options.commits_in_memory,
         last_backup: (cx.store.last_backup_ms().filter(|_| !cx.store.is_fenced())).map(|at_ms| LastBackup {
             at_ms,
             age_ms: cx.now.wall_ms.saturating_sub(at_ms),
         }),
-        warnings: ROWS.iter().filter_map(|row| difference(row, &members)).collect(),
+        warnings: differences.chain(commit_warning(cx)).collect(),
     }
 }
 

@@ -83,7 +83,7 @@ pub trait Host {
     /// Sends this node's report to a peer. It may be lost.
     fn report(&mut self, to: NodeId, report: Report);
 
-    /// Sends a message about a follower's read lease. It may be lost.
+    /// Sends a message about a follower's read lease, or about commits in memory. It may be lost.
     fn send_lease(&mut self, envelope: LeaseEnvelope);
 
     /// Rejects peers whose highest feature level is below this one.
@@ -101,6 +101,9 @@ pub trait Host {
 
     /// Durably records that this node has recovered the entries that it lost, so that it may vote again.
     fn clear_recovering(&mut self);
+
+    /// Durably sets or clears the flag of commits in memory, then notifies the replica. One at a time.
+    fn write_flag(&mut self, is_set: bool);
 
     /// Records the cluster's id.
     fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]);

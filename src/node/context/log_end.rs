@@ -22,7 +22,7 @@ impl LogEnd {
             Control::RaiseLevel(level) => self.level = self.level.max(*level),
             Control::SetClockOffset(offset_ms) => self.clock_offset_ms = *offset_ms,
             Control::SetReadLease { hold_ms } => self.hold_ms = *hold_ms,
-            Control::ExtendLeases { .. } => {}
+            Control::ExtendLeases { .. } | Control::Gap => {}
         }
     }
 }

@@ -20,7 +20,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::slot::SlotRange;
-use crate::kv::{self, EntryEncoder, FeatureLevel, Mutation, OriginTag, Store, TrialBudget, Write};
+use crate::kv::{
+    self, Control, EntryEncoder, FeatureLevel, LogEntry, Mutation, OriginTag, Store, TrialBudget, Write,
+};
 use crate::node::api::RedisMode;
 use crate::node::links::Links;
 use crate::node::memory::Usage;
@@ -88,7 +90,9 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(options: Options, raft: Raft, store: Store, now: Now) -> Context {
+    pub(crate) fn new(options: Options, mut raft: Raft, store: Store, now: Now) -> Context {
+        raft.allow_receipts(options.commits_in_memory);
+        raft.set_gap_command(LogEntry::Control(Control::Gap).encode(0));
         Context {
             clock: LogClock::new(now.ticks, store.time_ms()),
             founding: Founding::new(options.cluster_id, &store),

@@ -30,7 +30,17 @@ impl<'a> OpenLog<'a> {
     pub(crate) fn propose(&mut self, command: impl Into<Mutation>) -> Result<EntryId, ProposeError> {
         let (time_ms, write) = (self.time_ms(), Write::new(command.into(), None));
         let entry = self.entries.encode_write(time_ms, &write);
-        self.propose_encoded(entry)
+        self.propose_write(entry, &write)
+    }
+
+    /// Appends the entry of this write.
+    #[inline]
+    pub(crate) fn propose_write(&mut self, entry: Bytes, write: &Write) -> Result<EntryId, ProposeError> {
+        let id = self.propose_encoded(entry)?;
+        if self.options.commits_in_memory && write.needs_sync() {
+            self.raft.set_barrier();
+        }
+        Ok(id)
     }
 
     /// Appends an entry that frees the acknowledged records of these clients in every journal.
@@ -56,6 +66,7 @@ impl<'a> OpenLog<'a> {
             }
             _ => self.propose_encoded(entry)?,
         };
+        self.raft.set_barrier();
         if let Some(end) = &mut self.log_end {
             end.append(control);
         }

@@ -54,6 +54,8 @@ pub struct Options {
     pub(crate) redis_mode: Option<RedisMode>,
     /// `raft.read_mode` is `lease`.
     pub(crate) lease_reads: bool,
+    /// `raft.commit_mode` is `memory`.
+    pub commits_in_memory: bool,
     /// The digest of the `rename-command` directives.
     pub(crate) renames_digest: u64,
     /// A stopping node keeps serving for a while after it has transferred leadership.

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use crate::node::api::{Stamp, Tasks};
 use crate::node::context::SnapshotEvent;
 use crate::node::memory::Limit;
-use crate::raft::{EntryId, LeaseMessage, Message};
+use crate::raft::{EntryId, LeaseMessage, MemoryMessage, Message};
 use crate::storage::{HistoryExtent, JoinRecord};
 use crate::transport::{Event, Profile};
 
@@ -56,6 +56,8 @@ pub enum Done {
     FilesRestored,
     /// The data directory is marked for a resync on the next start.
     MarkedRebuild,
+    /// The flag of commits in memory is durable as requested.
+    FlagWritten,
     /// A write failed. The process must exit, because a retried fsync can report success for lost pages.
     Failed(String),
 }
@@ -79,7 +81,10 @@ impl Inputs {
                 envelope.message,
                 Message::AppendEntriesResponse(_) | Message::HeartbeatResponse(_)
             ),
-            Event::Lease(envelope) => matches!(envelope.message, LeaseMessage::Receipt { .. }),
+            Event::Lease(envelope) => matches!(
+                envelope.message,
+                LeaseMessage::Receipt { .. } | LeaseMessage::Memory(MemoryMessage::Receipt { .. })
+            ),
             _ => false,
         };
         self.submissions.is_empty()

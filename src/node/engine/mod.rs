@@ -143,6 +143,12 @@ impl Engine {
         mark.map_or(deadline, |mark| mark.min(deadline))
     }
 
+    /// Ends this node's part in commits in memory, before a stop. Returns whether further iterations will clear its
+    /// flag. If that stays set, the next process doubts its log.
+    pub fn end_receipts(&mut self) -> bool {
+        self.replica.end_receipts()
+    }
+
     /// Replies to all pending requests. No iteration may follow.
     pub fn stop(&mut self, host: &mut impl EngineHost) {
         if let Some(last) = self.commit_mark.take(self.replica.context()) {
@@ -217,6 +223,7 @@ impl Engine {
             }
             Done::DirectoryGone(reason) => replica.on_rewrite_failed(&reason),
             Done::FilesRestored => replica.on_files_restored(),
+            Done::FlagWritten => replica.on_flag_written(),
             Done::MarkedRebuild => {
                 replica.on_rebuild_marked();
                 return Err(Exit::Rebuild);

@@ -25,6 +25,8 @@ pub(crate) struct Journal {
     pops: Mutex<LinkedPops>,
     /// The records and the messages of the entries up to this index have been added.
     applied: AtomicU64,
+    /// See [`Store::last_gap`]. Each entry updates it, and a leader applies its own gap before it opens a link.
+    last_gap: AtomicU64,
     /// The state of the records, for those who need no lock otherwise.
     is_oversized: AtomicBool,
     is_crowded: AtomicBool,
@@ -51,6 +53,11 @@ pub(in crate::node) struct Recording {
 impl Journal {
     pub(crate) fn applied(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
+    }
+
+    /// Whether a client that has seen the state at this index may have seen writes that are lost. 0 is no index.
+    pub(crate) fn has_gap_after(&self, seen: u64) -> bool {
+        (1..self.last_gap.load(Ordering::Relaxed)).contains(&seen)
     }
 
     /// Whether it is above its usual size, so that links should add little.
@@ -186,6 +193,9 @@ impl Journal {
                 pops.prune_if_grown(store);
                 pops.add(key, receipt, recording.origin.time_ms);
             }
+        }
+        if let Some(index) = store.last_gap() {
+            self.last_gap.store(index, Ordering::Relaxed);
         }
         self.applied.store(store.applied(), Ordering::Release);
     }

@@ -4,8 +4,8 @@ use super::Replica;
 use super::recency::Page;
 use crate::node::api::Stamp;
 use crate::node::cluster::{
-    allowed_level, assign_slots, configure_settings, delayed_write, has_slow_log, raise_level, review_disks,
-    review_read_leases,
+    allowed_level, assign_slots, configure_settings, delayed_write, has_slow_log, raise_level,
+    review_commit_mode, review_disks, review_read_leases,
 };
 use crate::node::context::{Host, SnapshotEvent};
 use crate::raft::{Envelope, Index, LeaseEnvelope, Message, NodeId, Payload};
@@ -36,9 +36,10 @@ impl<C> Replica<C> {
         self.notice_election();
     }
 
-    /// Handles a peer's message about a read lease.
+    /// Handles a peer's message about a read lease or commits in memory.
     pub(in crate::node) fn on_lease_message(&mut self, envelope: LeaseEnvelope) {
         self.cx.raft.step_lease(envelope);
+        self.notice_election();
     }
 
     /// Records a new connection to a peer with this incarnation and release.
@@ -240,6 +241,7 @@ impl<C> Replica<C> {
         assign_slots(&mut self.cx);
         configure_settings(&mut self.cx);
         review_read_leases(&mut self.cx);
+        review_commit_mode(&mut self.cx);
         if self.needs_space() {
             let defect = match self.space.is_gone() {
                 true => "has lost its data directory",

@@ -43,6 +43,16 @@ impl<C> Replica<C> {
         (is_requested || self.space.lacks_files()).then(|| self.cx.raft.submitted_after_snapshot())?
     }
 
+    pub(in crate::node) fn on_flag_written(&mut self) {
+        self.cx.raft.flag_written();
+    }
+
+    /// Returns whether the flag is still to be cleared. Only a leader could end a doubt, so that is not awaited.
+    pub(in crate::node) fn end_receipts(&mut self) -> bool {
+        self.cx.raft.allow_receipts(false);
+        self.cx.raft.is_flagged() && !self.cx.raft.is_doubting()
+    }
+
     /// Starts a snapshot if it would shorten the next start by much. Returns whether one is still wanted.
     pub(in crate::node) fn snapshot_before_stop(&mut self) -> bool {
         let conditions = self.conditions();

@@ -25,6 +25,8 @@ impl<C> Replica<C> {
             Standing::InShard
         } else if !cx.raft.is_leader()
             || !cx.has_applied_in_term()
+            // After a loss, the term's first entries precede the gap.
+            || cx.store.applied() < cx.raft.term_start().0
             || cx.is_below_floor()
             || unavailable(cx, self.is_diverged()).is_some()
         {

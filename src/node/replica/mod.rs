@@ -433,6 +433,9 @@ impl<C> Replica<C> {
             }
             host.persist(batch);
         }
+        if let Some(is_set) = self.cx.raft.take_flag_write() {
+            host.write_flag(is_set);
+        }
         self.diagnostics.trace().on_sent(&self.cx, &chunks_to_send);
         chunks_to_send
             .into_iter()

@@ -4,6 +4,7 @@
 
 use super::Replica;
 use crate::node::cluster::{floor_problem, unassigned_problem};
+use crate::node::context::list;
 use crate::node::membership::removal_notice;
 use crate::raft::{NodeId, Status};
 
@@ -74,12 +75,35 @@ impl<C> Replica<C> {
         if has_left(raft) {
             return Some(removal_notice(&self.cx).into());
         }
+        if self.cx.raft.is_doubting() {
+            return Some(self.doubt_problem());
+        }
         // Without a leader, a node that has restarted does not know which membership is committed.
         (raft.leader.is_some() && !self.cx.raft.is_established_voter()).then(|| {
             "this node is not a full voter: do not stop any other node until its promotion or removal \
              is complete"
                 .into()
         })
+    }
+
+    fn doubt_problem(&self) -> String {
+        let raft = &self.cx.raft;
+        let others = Vec::from_iter(raft.membership().others(raft.id()));
+        let is_absent = |id: &&NodeId| raft.membership().is_voter(**id) && !self.roster.is_connected(**id);
+        let remedy = match raft.leader() {
+            Some(_) => "it is fetching them from the leader, so do not stop any other node".into(),
+            None if !others.iter().any(|id| is_absent(&id)) => {
+                "an election needs a voter that has not crashed, or else all voters: check STATUS on the others, or \
+                 see docs/operations/lost-majority.md"
+                    .into()
+            }
+            None => format!(
+                "an election needs a voter that has not crashed, or else all voters: start {}, or see \
+                 docs/operations/lost-majority.md",
+                list(others.iter().filter(is_absent))
+            ),
+        };
+        format!("this node crashed while writes were committed in memory, and may lack some; {remedy}")
     }
 
     /// Why a member's requests would not complete in time.

@@ -160,6 +160,10 @@ impl Host for Io {
         self.disk.submit(Job::ClearRecovering);
     }
 
+    fn write_flag(&mut self, is_set: bool) {
+        self.disk.submit(Job::WriteFlag(is_set));
+    }
+
     fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]) {
         self.transport.set_cluster_id(cluster_id);
         self.disk.submit(Job::SetClusterId(cluster_id));

@@ -52,6 +52,8 @@ pub(crate) enum Job {
     MarkRebuild,
     /// Record that the resync is complete.
     ClearRecovering,
+    /// Set or clear the flag of commits in memory; [`Done::FlagWritten`] follows.
+    WriteFlag(bool),
     /// Write these files again too if they are deleted.
     Watch(SmallFiles),
     /// Look for lost files now. The channel is closed once any loss is reported.

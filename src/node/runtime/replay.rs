@@ -21,6 +21,7 @@ pub(super) struct Replayed {
     bytes: u64,
     memberships: Vec<Entry>,
     commit_mark: Option<EntryId>,
+    is_flagged: bool,
 }
 
 impl Replayed {
@@ -38,6 +39,7 @@ impl Replayed {
             bytes: 0,
             memberships: Vec::new(),
             commit_mark: storage.commit_mark(),
+            is_flagged: storage.is_flagged(),
         };
         let journal = shared.links.journal();
         journal.skip_to(store.applied());
@@ -86,6 +88,9 @@ impl Replayed {
         let base = self.last.unwrap_or(recovered.snapshot);
         let mut raft = Raft::resume(options, recovered, (base, self.bytes), &self.memberships, now);
         raft.recall_committed(self.commit_mark.unwrap_or_default());
+        if self.is_flagged {
+            raft.begin_doubt();
+        }
         raft
     }
 }

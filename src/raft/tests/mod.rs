@@ -9,6 +9,7 @@ mod hazards;
 mod holders;
 mod lease;
 mod members;
+mod memory_commits;
 mod operator;
 mod paper;
 mod random;

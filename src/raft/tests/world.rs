@@ -442,7 +442,7 @@ impl World {
         }
     }
 
-    /// Checks that each follower's log is durable up to its match index, and a majority's up to the commit index.
+    /// Checks that each follower's log is durable up to its match index, and a majority's up to the synced commits.
     /// Applies only while the leader has the highest term: a later leader may replace entries that an earlier one still
     /// counts (but cannot commit).
     fn check_disks(&self, id: u64) {
@@ -471,7 +471,7 @@ impl World {
                 follower.id
             );
         }
-        let committed = id_at(status.commit_index);
+        let committed = id_at(status.commit_index.min(raft.synced_index().unwrap_or_default()));
         let voters = &status.committed_membership.voters;
         let holds = |id: &&NodeId| self.damaged == Some(id.0) || self.servers[&id.0].disk.holds(committed);
         let copies = voters.iter().filter(holds).count();

@@ -1,6 +1,7 @@
 //! What the log and the snapshots share: the layout of the data directory, its identity and its reserved space.
 
 pub(super) mod ballast;
+pub(super) mod flag;
 pub(super) mod identity;
 pub(super) mod join_record;
 pub(super) mod origin;

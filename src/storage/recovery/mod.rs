@@ -216,8 +216,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
         }
         let preparer = SparePreparer::new(fs.clone(), wal_options, pool.clone(), Arc::clone(lock));
         let mut replay = recovery.replay;
-        let owner = identity.clone();
-        let (active, wal_options) = (recovery.active, wal_options.clone());
+        let (owner, active, wal_options) = (identity.clone(), recovery.active, wal_options.clone());
         let wal = Wal::new(fs.clone(), wal_options, owner, &mut replay, active, pool);
         let recovered = Recovered {
             recovering: identity.log != LogState::Whole,
@@ -248,6 +247,7 @@ impl<'a, F: Fs> DataDir<'a, F> {
             reserve_bytes: 0,
             is_volatile: names.iter().any(|name| name == datadir::VOLATILE_NAME),
             is_blank,
+            is_flagged: datadir::flag::is_set(fs, &options.dir),
             poisoned: None,
             lock_file: None,
             is_alone: false,
@@ -322,6 +322,9 @@ impl<'a, F: Fs> DataDir<'a, F> {
         datadir::remove_files(fs, &wal_options.dir, |name| {
             Name::parse(name).is_some() && ![datadir::VOLATILE_NAME, datadir::BLANK_NAME].contains(&name)
         })?;
+        if datadir::flag::is_set(fs, &options.dir) {
+            datadir::flag::write(fs, &options.dir, false)?;
+        }
         wal::create(fs, wal_options, &identity)?;
         identity::write(fs, &options.dir, &identity)?;
         Ok(identity)

@@ -3,5 +3,6 @@
 mod corruption;
 mod crash;
 mod end_mark;
+mod flag;
 mod snapshots;
 mod space;

@@ -314,12 +314,13 @@ pub struct ReadIndexResponse {
     #[prost(uint64, tag = "2")]
     pub read_index: u64,
 }
-/// A message about a follower's read lease. It may travel in either direction. Since feature level 7.
+/// A message about a follower's read lease, or about commits in memory. It may travel in either direction. Since
+/// feature level 7.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lease {
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    #[prost(oneof = "lease::Message", tags = "2, 3, 4")]
+    #[prost(oneof = "lease::Message", tags = "2, 3, 4, 5")]
     pub message: ::core::option::Option<lease::Message>,
 }
 /// Nested message and enum types in `Lease`.
@@ -334,7 +335,52 @@ pub mod lease {
         /// The sender's log in memory matches the leader's up to this index.
         #[prost(uint64, tag = "4")]
         Receipt(u64),
+        #[prost(message, tag = "5")]
+        Memory(super::Memory),
     }
+}
+/// A message about commits in memory. Since feature level 9.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Memory {
+    #[prost(oneof = "memory::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    pub message: ::core::option::Option<memory::Message>,
+}
+/// Nested message and enum types in `Memory`.
+pub mod memory {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Message {
+        /// The leader's session with the follower. It wants receipts for the next second.
+        #[prost(uint64, tag = "1")]
+        AskReceipts(u64),
+        /// For that session: the sender's flag is set, and its log in memory matches the leader's up to the index.
+        #[prost(message, tag = "2")]
+        Receipt(super::NumberedIndex),
+        /// The leader's commit index.
+        #[prost(uint64, tag = "3")]
+        Commit(u64),
+        /// The id of a request for the leader's last index, from a follower that doubts its log.
+        #[prost(uint64, tag = "4")]
+        AskLastIndex(u64),
+        #[prost(message, tag = "5")]
+        LastIndex(super::NumberedIndex),
+        /// The round of a vote or pre-vote that the sender grants while it doubts its log.
+        #[prost(uint64, tag = "6")]
+        DoubtingVote(u64),
+        /// The candidate has a majority in this round, but only of voters that doubt.
+        #[prost(message, tag = "7")]
+        AskConsent(super::RequestVote),
+        /// That round. The sender is recovering, and does not object.
+        #[prost(uint64, tag = "8")]
+        Consent(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NumberedIndex {
+    /// The session or the id of the request.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseGrant {
@@ -495,6 +541,8 @@ pub struct CommonSettings {
     /// The digest of the `rename-command` directives.
     #[prost(uint64, tag = "7")]
     pub renames_digest: u64,
+    #[prost(bool, tag = "8")]
+    pub commits_in_memory: bool,
 }
 /// The sender has learned its cluster's id since the handshake. It may travel in either direction and gets no response.
 /// Since version 3.

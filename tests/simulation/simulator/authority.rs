@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 
 use raftline::raft::{
-    AppendEntriesResponse, Envelope, HeartbeatResponse, Membership, Message, NodeId, Raft, Term,
+    AppendEntriesResponse, Envelope, HeartbeatResponse, LeaseEnvelope, Membership, Message, NodeId, Raft,
+    Term,
 };
+use raftline::unstable::commits;
 
 use crate::simulator::host::CallId;
 use crate::simulator::node::Node;
@@ -30,6 +32,8 @@ pub struct Authority {
     leaders: BTreeMap<(Term, NodeId), u64>,
     /// When a follower that was not recovering last responded, by follower and leader.
     responded_us: BTreeMap<(NodeId, NodeId), u64>,
+    /// The same for its last receipt, which can commit a script that reads, but promises no lease.
+    receipt_us: BTreeMap<(NodeId, NodeId), u64>,
     /// The boot in which each node last responded without recovering.
     intact_in: BTreeMap<u64, u64>,
     /// The first copy of each ReadIndex request, by sender and ID.
@@ -87,6 +91,12 @@ impl Authority {
         }
     }
 
+    pub fn on_lease_message(&mut self, envelope: &LeaseEnvelope, now_us: u64) {
+        if commits::receipt_term(envelope).is_some() {
+            self.receipt_us.insert((envelope.from, envelope.to), now_us);
+        }
+    }
+
     pub fn on_call(
         &mut self,
         sender: &Node,
@@ -138,8 +148,10 @@ impl Authority {
         };
         let may_have_changed =
             || !raft.is_leader() || !self.memberships.get(&raft.id()).is_some_and(is_unchanged);
-        let confirms =
-            |voter, responded_us| responded_us >= sent_us || supporter == Some((voter, raft.term()));
+        let confirms = |voter: NodeId, responded_us: u64| {
+            let receipt_us = self.receipt_us.get(&(voter, raft.id())).copied().unwrap_or(0);
+            responded_us.max(receipt_us) >= sent_us || supporter == Some((voter, raft.term()))
+        };
         assert!(
             self.has_quorum(raft, confirms) || may_have_changed(),
             "a quorum confirms each read: none has responded to node {} since {sent_us} us",

@@ -19,6 +19,7 @@ use crate::simulator::disk::Durable;
 use crate::simulator::elections::Elections;
 use crate::simulator::node::Node;
 use crate::simulator::read_leases::ReadLeases;
+use crate::simulator::unsynced::Unsynced;
 use support::linearizable::{Action, Model, Operation, Outcome, Register, Verdict, by_key, describe, search};
 
 #[derive(Default)]
@@ -29,6 +30,7 @@ pub struct Checker {
     pub elections: Elections,
     pub authority: Authority,
     pub read_leases: ReadLeases,
+    pub unsynced: Unsynced,
     /// How many committed entries wrote each client value.
     written: BTreeMap<u64, u64>,
     /// The index of each value's first write, and when that was known to be committed.
@@ -106,12 +108,29 @@ impl Checker {
             }
             let id = self.invariants.committed_at(index).expect("it is committed");
             let decided_by = |membership: &Membership| is_on_quorum(id, membership, nodes);
-            assert!(
-                decided_by(raft.membership()) || may_decide(raft, index).any(decided_by),
-                "durability: entry {id} counts as committed and is not durable on a quorum of {:?}",
-                raft.membership()
-            );
+            if !decided_by(raft.membership()) && !may_decide(raft, index).any(decided_by) {
+                self.unsynced
+                    .on_committed(entry.expect("it holds it"), raft.membership());
+            }
         }
+    }
+
+    /// Forgets the entries that a new leader rightly lacks. Returns whether there are any.
+    pub fn forget_lost(&mut self) -> bool {
+        let Some((indexes, gap_min)) = raftline::unstable::commits::take_loss(&mut self.invariants) else {
+            return false;
+        };
+        self.hashes.split_off(indexes.start());
+        self.written_at.retain(|_, (index, _)| !indexes.contains(index));
+        self.written
+            .retain(|value, _| self.written_at.contains_key(value));
+        self.unsynced.on_loss(&indexes, gap_min);
+        true
+    }
+
+    pub fn check_unsynced(&mut self, node: &Node, nodes: &BTreeMap<u64, Node>) {
+        let members = self.memberships.last().expect("that of the configuration");
+        self.unsynced.observe(node, nodes, members, &self.invariants);
     }
 
     /// Checks that all nodes adopt the same cluster ID.
@@ -280,7 +299,7 @@ impl Checker {
 }
 
 /// Whether a majority of the voters, of both sets in a joint configuration, holds an entry durably.
-fn is_on_quorum(id: EntryId, membership: &Membership, nodes: &BTreeMap<u64, Node>) -> bool {
+pub fn is_on_quorum(id: EntryId, membership: &Membership, nodes: &BTreeMap<u64, Node>) -> bool {
     [&membership.voters, &membership.outgoing]
         .into_iter()
         .all(|voters| {

@@ -32,6 +32,7 @@ pub enum Job {
     MarkApplied(EntryId),
     MarkRebuild,
     ClearRecovering,
+    WriteFlag(bool),
     /// Reads the data of an outgoing chunk.
     SendChunk(Envelope),
     StoreChunk(Envelope),
@@ -86,6 +87,7 @@ pub enum Done {
     Persisted,
     FreeSpace(u64),
     MarkedRebuild,
+    FlagWritten,
     Snapshot(SnapshotEvent),
     /// A fatal error: the process must exit.
     Failed(String),
@@ -204,6 +206,7 @@ enum Written {
 struct Kept {
     /// Whether the copy was made just before the log's suffix was replaced.
     is_telling: bool,
+    flag: Written,
     fs: SimFs,
     durable: Durable,
     perhaps: BTreeSet<EntryId>,
@@ -245,6 +248,8 @@ pub struct Disk {
     /// Whether lost data has yet to be fetched again, and whether the recovering mark was cleared on disk.
     is_recovering: bool,
     cleared: Written,
+    /// Whether the flag of commits in memory is set.
+    flag: Written,
     /// What the node had acknowledged before losing it, kept until it has caught up; and whether the node reports the
     /// loss, in which case its current log does not count.
     lost: Option<Durable>,
@@ -307,6 +312,7 @@ impl Disk {
             rejected: Written::No,
             is_recovering: false,
             cleared: Written::No,
+            flag: Written::No,
             lost: None,
             lacks: false,
             copy: None,
@@ -347,6 +353,7 @@ impl Disk {
         let mut found = Durable::of(&loaded.recovered);
         found.log.splice(..0, self.replayed_entries(&loaded));
         self.check_start(found, &loaded.recovered);
+        self.check_flag();
         if !self.interrupted.is_empty() && !self.is_damaged {
             self.check_repaired();
         }
@@ -450,6 +457,34 @@ impl Disk {
         if !self.is_recovering && !self.is_put_back {
             (self.lost, self.lacks) = (None, false);
         }
+    }
+
+    fn check_flag(&mut self) {
+        let is_set = self.fs.exists(&self.options.dir.join("commits-in-memory"));
+        let found = if is_set { Written::Yes } else { Written::No };
+        let known = std::mem::replace(&mut self.flag, found);
+        assert!(
+            known == found || known == Written::Perhaps,
+            "recovery: node {} has the flag: {found:?}; durable was {known:?}",
+            self.options.node_id
+        );
+    }
+
+    /// Whether the flag of commits in memory is certainly set.
+    pub fn is_flagged(&self) -> bool {
+        self.flag == Written::Yes
+    }
+
+    pub fn may_be_flagged(&self) -> bool {
+        self.flag != Written::No
+    }
+
+    /// Marks the directory for a resync while no process runs, as damage would.
+    pub fn discard(&mut self) {
+        assert!(self.running.is_none(), "a data folder changes under its process");
+        let (mut storage, _) = Storage::open(self.fs.clone(), &self.options, 0).unwrap();
+        storage.mark_recovering().unwrap();
+        self.rejected = Written::Yes;
     }
 
     /// Recovery must erase a torn batch, or its sectors could later be mixed with those of the next one.
@@ -652,6 +687,7 @@ impl Disk {
             }
             Job::MarkRebuild => self.mark_rebuild(done),
             Job::ClearRecovering => self.clear_recovering(),
+            Job::WriteFlag(is_set) => self.write_flag(is_set, done),
             Job::SendChunk(envelope) => {
                 self.send_chunk(envelope, done);
                 Ok(None)
@@ -738,6 +774,19 @@ impl Disk {
         let storage = &mut self.running.as_mut().expect("a process").storage;
         storage.clear_recovering().map_err(|error| error.to_string())?;
         (self.is_recovering, self.cleared, self.lost) = (false, Written::No, None);
+        Ok(None)
+    }
+
+    fn write_flag(
+        &mut self,
+        is_set: bool,
+        done: &mut Vec<Done>,
+    ) -> Result<Option<Superfluous<SimFs>>, String> {
+        self.flag = Written::Perhaps;
+        let storage = &mut self.running.as_mut().expect("a process").storage;
+        storage.write_flag(is_set).map_err(|error| error.to_string())?;
+        self.flag = if is_set { Written::Yes } else { Written::No };
+        done.push(Done::FlagWritten);
         Ok(None)
     }
 
@@ -894,6 +943,7 @@ impl Disk {
             self.copy_after = None;
             self.copy = Some(Kept {
                 is_telling: replaces,
+                flag: self.flag,
                 fs: self.fs.copy(),
                 durable: self.durable.clone(),
                 perhaps: self.perhaps.clone(),
@@ -912,6 +962,7 @@ impl Disk {
         }
         (self.fs, self.durable) = (copy.fs, copy.durable);
         (self.perhaps, self.named) = (copy.perhaps, copy.named);
+        self.flag = copy.flag;
         self.interrupted.clear();
         self.is_full = false;
         self.is_put_back = !self.durable.holds(acknowledged.last());

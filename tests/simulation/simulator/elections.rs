@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftline::raft::{Envelope, Message, NodeId, Raft, Term};
+use raftline::raft::{Envelope, LeaseEnvelope, Message, NodeId, Raft, Term, VoteResponse};
 
 use crate::simulator::node::Node;
 
@@ -27,6 +27,8 @@ pub struct Elections {
     forgotten: BTreeMap<NodeId, Term>,
     /// Elections started by a leadership transfer, by candidate and round.
     handed_over: BTreeSet<(NodeId, u64)>,
+    /// Likewise all elections, as opposed to pre-votes.
+    rounds: BTreeSet<(NodeId, u64)>,
     /// The terms in which a leader was observed.
     led: BTreeSet<Term>,
     /// The process that used each election number and ReadIndex request ID.
@@ -152,6 +154,7 @@ impl Elections {
             }
             Message::RequestVote(request) => {
                 self.check_number(from, request.round, boot);
+                self.rounds.insert((from, request.round));
                 if request.leadership_transfer {
                     self.handed_over.insert((from, request.round));
                 }
@@ -168,6 +171,19 @@ impl Elections {
             }
             _ => {}
         }
+    }
+
+    /// The ordinary form of this message, if it is the vote of a server that doubts.
+    pub fn vote_in(&self, envelope: &LeaseEnvelope) -> Option<Envelope> {
+        let (term, round) = raftline::unstable::commits::doubting_vote(envelope)?;
+        let vote_granted = true;
+        self.rounds.contains(&(envelope.to, round)).then_some(Envelope {
+            from: envelope.from,
+            to: envelope.to,
+            term,
+            request_id: 0,
+            message: Message::RequestVoteResponse(VoteResponse { round, vote_granted }),
+        })
     }
 
     /// Checks that a process never reuses a request number of an earlier process, whose responses may still be in

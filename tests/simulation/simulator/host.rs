@@ -211,6 +211,9 @@ impl Host for Effects {
     fn clear_recovering(&mut self) {
         self.list.push(Effect::Disk(Job::ClearRecovering));
     }
+    fn write_flag(&mut self, is_set: bool) {
+        self.list.push(Effect::Disk(Job::WriteFlag(is_set)));
+    }
     fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]) {
         self.list.push(Effect::Disk(Job::SetClusterId(cluster_id)));
     }

@@ -4,7 +4,7 @@
 //! [`world`] schedules the events and faults of one run, which depends only on its seed and node count. `node` hosts an
 //! engine, `frontend` its connections, and `network` and `disk` perform its effects. Clients send a `request` over a
 //! `connection`, whose bytes cross a `socket`, and `request_log` times it. `clients` is the main workload, and
-//! `checker`, `elections`, `authority` and `read_leases` check invariants.
+//! `checker`, `elections`, `authority`, `read_leases` and `unsynced` check invariants.
 //!
 //! # Checks
 //!
@@ -12,6 +12,7 @@
 //!
 //! - the five safety properties in figure 3 of the Raft paper hold;
 //! - every acknowledged write is durable on a majority, and no rejected write takes effect;
+//! - in the mode `memory`, every voter has such a write instead, or knows that it may have lost it;
 //! - state hashes agree at equal indexes;
 //! - reads are current, and no leader is elected during another's read lease;
 //! - a node with a read lease has every committed entry, and no pending entry changes the reply to a local read;
@@ -66,4 +67,5 @@ mod request;
 mod request_log;
 mod scripts;
 mod socket;
+mod unsynced;
 pub mod world;

@@ -28,6 +28,9 @@ use crate::simulator::world::Theme;
 /// Longer than a run, including clock jumps, so that no token or session expires.
 pub const FOREVER_MS: u64 = 30 * 24 * 3600 * 1000;
 
+/// The most committed entries that may be unsynced, as released.
+pub const UNSYNCED_MAX: u64 = 4096;
+
 /// The `max_pending` of the runs in which nodes are overloaded.
 pub const FEW_PENDING: usize = 5;
 
@@ -75,6 +78,10 @@ pub struct Setup {
     pub configures_delivery: bool,
     /// `redis.mode = "sentinel"`. Only scenarios set it, because the workloads write to any node.
     pub is_sentinel: bool,
+    /// With `raft.commit_mode = "memory"`, the most committed entries that may be unsynced.
+    pub unsynced_max: Option<u64>,
+    /// Whether some processes of such a run have the default mode.
+    pub mixes_commit_modes: bool,
 }
 
 /// The release that a node runs.
@@ -128,6 +135,8 @@ impl Setup {
             is_at_least_once: true,
             configures_delivery: false,
             is_sentinel: false,
+            unsynced_max: None,
+            mixes_commit_modes: false,
         }
     }
 
@@ -165,6 +174,17 @@ impl Setup {
     /// Gives all nodes leases, and clocks that drift as far as those allow.
     pub fn use_leases(&mut self) {
         (self.leases, self.drift_max_ppm) = (Leases::All, FAR_APART_PPM);
+    }
+
+    /// Sets `raft.commit_mode = "memory"`. Few runs would reach the real limit, and with minimal sizes its padding
+    /// takes long.
+    pub fn commit_in_memory(&mut self, rng: &mut Rng) {
+        let limits = if self.is_tight || self.has_small_batches {
+            2
+        } else {
+            3
+        };
+        self.unsynced_max = Some([4, 32, UNSYNCED_MAX][rng.below(limits) as usize]);
     }
 
     /// A lease is 20% shorter than the promise, so with leases clock rates must not differ by more than that.
@@ -222,6 +242,12 @@ pub struct Process {
 impl Process {
     pub fn machine(&self) -> &Replica<CallId> {
         self.engine.replica()
+    }
+
+    /// Begins a graceful stop. A server ends its receipts a little later, and waits for its flag.
+    pub fn begin_to_stop(&mut self) {
+        self.frontend.begin_to_stop();
+        self.engine.end_receipts();
     }
 
     /// Records the responses that the engine has given to joining nodes.
@@ -395,13 +421,14 @@ impl Node {
             promises_lease: self.promises_lease,
             ..raft_options(setup, self.id, rng.next_u64())
         };
-        let raft = resume(raft_options, recovered, now.ticks);
+        let mut raft = resume(raft_options, recovered, now.ticks);
+        unstable::commits::limit_unsynced(&mut raft, setup.unsynced_max.unwrap_or(UNSYNCED_MAX));
         self.adopt_members(Members::of(&raft, raft.membership().clone()));
         // With a short queue, a connection itself rejects requests in the middle of a pipeline with BUSY.
         let has_short_queue = setup.max_pending == FEW_PENDING && rng.one_in(2);
         let queue_max = if has_short_queue { 3 } else { 1024 };
         let frontend = Frontend::start(
-            client_options(setup),
+            client_options(setup, self.commits_in_memory(setup)),
             queue_max,
             self.clock.show_us(now_us),
             rng.next_u64(),
@@ -450,6 +477,7 @@ impl Node {
         options.max_memory_bytes = setup.max_memory_bytes;
         options.min_free_space_bytes = MIN_FREE_BYTES;
         options.fsync = true;
+        options.commits_in_memory = self.commits_in_memory(setup);
         options.snapshot_log_bytes = self.snapshot_log_bytes;
         options.apply_written_bytes = setup.apply_written_bytes;
         options.max_feature_level = (self.version != Version::Current)
@@ -473,6 +501,12 @@ impl Node {
             unstable::configure_delivery(&mut options, mode, UNRECORDED_KEYS);
         }
         options
+    }
+
+    /// The mode of the current process.
+    fn commits_in_memory(&self, setup: &Setup) -> bool {
+        let has_default = setup.mixes_commit_modes && (self.boot + self.id).is_multiple_of(4);
+        setup.unsynced_max.is_some() && self.version != Version::Old && !has_default
     }
 
     fn resume_joining(&mut self, knows_cluster: bool, recovered: &mut raft::Recovered) -> Option<Joining> {
@@ -513,6 +547,7 @@ impl Node {
             disk::Done::Persisted => Done::Persisted { began, ended },
             disk::Done::FreeSpace(bytes) => Done::FreeSpace(bytes.min(self.free_bytes_max)),
             disk::Done::MarkedRebuild => Done::MarkedRebuild,
+            disk::Done::FlagWritten => Done::FlagWritten,
             disk::Done::Snapshot(SnapshotEvent::Adopted(last)) => Done::Adopted(last),
             disk::Done::Snapshot(event) => return inputs.snapshots.push(event),
             disk::Done::Failed(reason) => Done::Failed(reason),
@@ -660,6 +695,11 @@ impl Node {
         }
     }
 
+    pub fn is_doubting(&self) -> bool {
+        let process = self.process.as_ref();
+        process.is_some_and(|process| unstable::commits::is_doubting(process.machine().raft()))
+    }
+
     pub fn is_leader(&self) -> bool {
         self.process
             .as_ref()
@@ -684,8 +724,9 @@ pub fn first_membership(nodes: u64) -> Membership {
     }
 }
 
-fn client_options(setup: &Setup) -> client::Options {
+fn client_options(setup: &Setup, commits_in_memory: bool) -> client::Options {
     client::Options {
+        commits_in_memory,
         once_window: Duration::from_millis(FOREVER_MS),
         request_timeout: Duration::from_millis(setup.request_timeout_ms),
         max_pending: setup.max_pending,

@@ -23,6 +23,8 @@
 //! - **One fault, on a new cluster with the default settings.** The bounds and the error codes in that fault's row.
 //!   `--single-fault` runs only this phase.
 //!
+//! Half of the seeds have `raft.commit_mode = "memory"` (`memory_commits`), and end with a phase of `blackout`s.
+//!
 //! The rows are in `single_fault::table`. They cover a killed leader, a cut-off node, a paused process, paused, slow
 //! and full disks, a long script, a large write, and a full cache with an absent follower. Before the healthy phase,
 //! the members restart only if the seed's limits are too low for its load, or if a preferred voter would take over.
@@ -61,8 +63,10 @@ use crate::simulator::node::{self, Node, Setup};
 use crate::simulator::proxy::Proxy;
 use crate::simulator::request::Request;
 use crate::simulator::request_log::RequestLog;
+use crate::simulator::unsynced::Unsynced;
 use support::linearizable::Outcome;
 
+mod blackout;
 mod bounds;
 mod cache;
 mod deadlines;
@@ -77,6 +81,7 @@ mod healthy;
 mod histories;
 mod jobs;
 mod joining;
+mod memory_commits;
 mod noops;
 mod operator;
 mod proxied;
@@ -276,6 +281,11 @@ pub struct Report {
     /// Requests that were held to the bounds of a healthy cluster, and to those of a single fault.
     pub healthy_requests: usize,
     pub single_fault_requests: usize,
+    /// Entries that were committed before a quorum had synced them, and those of them that were lost.
+    pub unsynced_commits: u64,
+    pub lost_entries: u64,
+    /// Whether the random faults did what the mode `memory` does not survive, which ended their phase.
+    pub is_cut_short: bool,
     /// Objects for which the linearizability search reached its step limit.
     pub undecided: usize,
     /// A hash of all events and their times.
@@ -325,6 +335,8 @@ struct World {
     away: Option<u64>,
     /// Whether the clients have stopped.
     is_over: bool,
+    /// Whether the run goes on after committed entries were lost.
+    outlives_loss: bool,
     digest: u64,
     trace: bool,
     /// Each node's last traced role and term.
@@ -363,9 +375,32 @@ pub fn run_single_fault(seed: u64, nodes: u64, trace: bool) -> Result<Report, St
         .map_err(|_| format!("{REPLAY} --first {seed} --nodes {nodes}"))
 }
 
+/// Runs only the phase in which all voters crash while they commit in memory.
+pub fn run_blackout(seed: u64, nodes: u64, trace: bool) -> Result<Report, String> {
+    const REPLAY: &str = "cargo simulate --blackout --trace --seeds 1";
+    std::panic::catch_unwind(|| blackout::run(seed, nodes, trace))
+        .map_err(|_| format!("{REPLAY} --first {seed} --nodes {nodes}"))
+}
+
 /// Runs one simulation. Panics if a check fails.
 fn run(seed: u64, nodes: u64, trace: bool) -> Report {
+    if !memory_commits::is_chosen(seed) {
+        return run_phases(seed, nodes, trace);
+    }
+    let report = memory_commits::unless_cut_short(|| run_phases(seed, nodes, trace));
+    let last = blackout::run(seed, nodes, trace);
+    Report {
+        simulated_us: report.simulated_us + last.simulated_us,
+        unsynced_commits: report.unsynced_commits + last.unsynced_commits,
+        lost_entries: last.lost_entries,
+        digest: report.digest ^ last.digest,
+        ..report
+    }
+}
+
+fn run_phases(seed: u64, nodes: u64, trace: bool) -> Report {
     let mut world = World::new(seed % SCHEDULE_STEP, nodes, trace);
+    world.choose_commit_mode();
     if seed >= SCHEDULE_STEP {
         world.rng = Rng::new(Rng::new(seed).next_u64());
     }
@@ -373,6 +408,7 @@ fn run(seed: u64, nodes: u64, trace: bool) -> Report {
     let chaos_us = (4000 + world.rng.below(12_000)) * MS;
     world.run_until(chaos_us + world.twists.longer_us());
     world.calm_down();
+    world.await_end_of_doubt();
     world.suffer();
     world.limp();
     world.revive();
@@ -457,6 +493,7 @@ impl World {
             is_calm: false,
             away: None,
             is_over: false,
+            outlives_loss: false,
             digest: 0,
             trace,
             roles: BTreeMap::new(),
@@ -715,13 +752,17 @@ impl World {
 
     /// Checks the invariants after an iteration.
     fn check_turn(&mut self, id: u64) {
+        let committed = self.checker.observe(&self.nodes[&id]);
+        if self.checker.forget_lost() {
+            self.on_loss();
+        }
         let (node, now) = (&self.nodes[&id], self.now);
-        let committed = self.checker.observe(node);
         self.checker
             .on_committed(committed.clone(), node, &self.nodes, now);
         self.readers.on_committed(committed.clone(), node, now);
         self.histories.on_committed(committed.clone(), node);
         self.checker.check_followers(node, &self.nodes);
+        self.checker.check_unsynced(node, &self.nodes);
         self.checker.elections.observe(node, &self.nodes, now);
         self.checker
             .authority
@@ -920,6 +961,13 @@ impl World {
     fn send_lease(&mut self, envelope: LeaseEnvelope) {
         let (from, to) = (envelope.from.0, envelope.to.0);
         self.say(Mark::Message, |_| format!("{envelope:?}"));
+        let sender = &self.nodes[&from];
+        Unsynced::on_send(&envelope, sender);
+        self.checker.authority.on_lease_message(&envelope, self.now);
+        if let Some(vote) = self.checker.elections.vote_in(&envelope) {
+            self.checker.on_send(&vote, sender.disk.durable(), None);
+            self.checker.elections.on_send(&vote, sender.boot, self.now);
+        }
         if let Some(connection) = self.network.dialed(from, to).or(self.network.dialed(to, from)) {
             self.transmit(from, to, connection, Body::Lease(envelope));
         }
@@ -1276,6 +1324,7 @@ impl World {
         let boot = node.boot;
         let committed = self.checker.invariants.commit_index();
         node.recovers_from = node.disk.is_recovering().then_some(committed);
+        self.note_start(id);
         self.say(Mark::Process, |world| {
             let disk = &world.nodes[&id].disk;
             let recovering = if disk.is_recovering() {
@@ -1597,6 +1646,7 @@ impl World {
             probes: self.readiness.served,
             takeovers: self.readiness.takeovers,
             local_reads: self.checker.read_leases.local_reads,
+            unsynced_commits: self.checker.unsynced.commits,
             digest: self.digest ^ machine.applied().1,
             ..report
         };

@@ -74,6 +74,10 @@ fn run_seeds(nodes: u64, seeds: impl IntoIterator<Item = u64>) {
         has(|report| report.local_reads as usize),
         "no follower read locally"
     );
+    assert!(
+        has(|report| report.lost_entries as usize),
+        "no entry was committed in memory and lost"
+    );
     let share = |wanted: fn(&Report) -> bool| {
         reports.iter().filter(|report| wanted(report)).count() * 100 / reports.len()
     };
@@ -96,6 +100,10 @@ fn run_seeds(nodes: u64, seeds: impl IntoIterator<Item = u64>) {
     assert!(
         count < 30 || share(|report| report.single_fault_requests > 100) >= 45,
         "few runs had a single fault"
+    );
+    assert!(
+        count < 150 || share(|report| report.is_cut_short) <= 5,
+        "many runs with commits in memory ended early"
     );
     for report in &reports {
         done += report.done;

@@ -129,6 +129,11 @@ fn checkpoint(cx: &mut Context<'_>, link: &Link, point: Point, is_periodic: bool
             .subscriber
             .as_mut()
             .and_then(|own| own.received(journal.applied())),
+        seen: if cx.service.options.commits_in_memory {
+            journal.applied()
+        } else {
+            0
+        },
     };
     let position = Some(position.to_bytes()).filter(|bytes| bytes.len() <= POSITION_MAX_BYTES);
     let floor = link.last.floor.max(point.floor);

@@ -24,6 +24,8 @@ const SET_CLOCK_OFFSET: u8 = 2;
 const EXTEND_LEASES: u8 = 3;
 /// Since feature level 7.
 const SET_READ_LEASE: u8 = 4;
+/// Since feature level 9.
+const GAP: u8 = 5;
 
 /// Lets the node that forwarded a write recognize its entry. It has no effect on the state. Needs feature level 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,6 +174,7 @@ impl EntryEncoder {
                 put_number(out, grace_ms);
             }
             Control::SetReadLease { hold_ms } => put_tag_and_number(out, SET_READ_LEASE, hold_ms),
+            Control::Gap => out.push(GAP),
         }
         self.finish()
     }
@@ -206,6 +209,7 @@ fn control_entry(input: Bytes) -> Result<(u64, Control), Malformed> {
         SET_READ_LEASE => Control::SetReadLease {
             hold_ms: reader.number()?,
         },
+        GAP => Control::Gap,
         _ => return Err(reader.malformed("unknown control entry")),
     };
     reader.end()?;
@@ -238,6 +242,7 @@ mod tests {
         for (control, bytes) in [
             (Control::RaiseLevel(FeatureLevel::V2), &b"\x02\x07\x01\x02"[..]),
             (Control::SetClockOffset(-2), b"\x02\x07\x02\x03"),
+            (Control::Gap, b"\x02\x07\x05"),
             (Control::SetReadLease { hold_ms: 125 }, b"\x02\x07\x04\x7d"),
             (extend, b"\x02\x07\x03\xac\x02\x05"),
         ] {

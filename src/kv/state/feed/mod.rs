@@ -42,7 +42,8 @@ const BATCH_BYTES: usize = 64 << 10;
 impl Store {
     /// Moves the last entry's changes into the history. Call it after each entry, before [`Store::take_garbage`].
     pub fn record_changes(&mut self, history: &mut History) {
-        match self.journal.changes.are_oversized() {
+        // After a gap, a reader may have received changes that are lost.
+        match self.journal.changes.are_oversized() || self.last_gap() == Some(self.applied) {
             true => history.jump(self.applied),
             false => history.extend(self.applied, &self.journal.changes),
         }

@@ -352,6 +352,11 @@ impl View {
         Some(self.settings.last_backup_ms).filter(|ms| *ms > 0)
     }
 
+    /// `None` while it is 0.
+    pub(in crate::kv) fn last_gap(&self) -> Option<u64> {
+        Some(self.settings.last_gap).filter(|index| *index > 0)
+    }
+
     pub(in crate::kv) fn cache(&self) -> Option<&DbSet> {
         self.settings.cache.as_ref()
     }

@@ -273,6 +273,7 @@ impl Host for Effects {
         Stamp::default()
     }
     fn clear_recovering(&mut self) {}
+    fn write_flag(&mut self, _: bool) {}
     fn adopt_cluster_id(&mut self, cluster_id: [u8; 16]) {
         self.cluster_id = Some(cluster_id);
     }

@@ -183,7 +183,7 @@ impl Admission {
             encoded.unwrap_or_else(|| cx.encode_write(limited.as_ref().unwrap_or(write), time_ms, tag));
         check_size(entry.len())?;
         check_space(cx, space, entry.len())?;
-        match cx.propose_encoded(entry) {
+        match cx.propose_write(entry, write) {
             Ok(id) => {
                 if estimate.is_some_and(Cost::copies) || builds_result && mutation.has_amplifying_step() {
                     demand.peak_bytes += self.memory.result_bytes(cx, write);

@@ -9,9 +9,10 @@ use tokio_util::sync::CancellationToken;
 use super::{Driver, Inputs, NodeError};
 use crate::node::runtime::persist::Job;
 
-/// How long a stop waits for a disk that may hang, for a snapshot that shortens the next start, and for lost files
-/// while no snapshot is being written for them.
+/// How long a stop waits for a disk that may hang, for the flag of commits in memory, for a snapshot that shortens the
+/// next start, and for lost files while no snapshot is being written for them.
 const CHECK_MAX: Duration = Duration::from_millis(250);
+const FLAG_MAX: Duration = Duration::from_secs(1);
 const SNAPSHOT_MAX: Duration = Duration::from_secs(1);
 const RESTORE_MAX: Duration = Duration::from_secs(3);
 
@@ -27,6 +28,7 @@ impl Driver {
             // Before the slice, which delivers what the check has reported.
             let is_checked = checked.try_recv() != Err(TryRecvError::Empty);
             let wants_snapshot = self.engine.snapshot_before_stop();
+            let is_flagged = self.engine.end_receipts();
             self.run_slice(inputs).await?;
             let is_restoring = self.engine.replica().is_restoring_files();
             if is_restoring {
@@ -41,6 +43,7 @@ impl Driver {
                 (false, true, true) => SNAPSHOT_MAX,
                 (false, true, false) => Duration::ZERO,
             };
+            let limit = if is_flagged { limit.max(FLAG_MAX) } else { limit };
             if began.elapsed() >= limit {
                 let incomplete = || NodeError::Disk("the lost files could not be written again".into());
                 return if is_restoring { Err(incomplete()) } else { Ok(()) };

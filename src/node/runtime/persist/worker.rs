@@ -30,6 +30,7 @@ enum Write {
     KeepContradicted,
     MarkRebuild,
     ClearRecovering,
+    Flag(bool),
 }
 
 /// An adopted snapshot, and the entry up to which the log is being dropped for it.
@@ -142,6 +143,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
             Job::KeepContradicted => self.writes.push_back(Write::KeepContradicted),
             Job::MarkRebuild => self.writes.push_back(Write::MarkRebuild),
             Job::ClearRecovering => self.writes.push_back(Write::ClearRecovering),
+            Job::WriteFlag(is_set) => self.writes.push_back(Write::Flag(is_set)),
             Job::StartSyncing(done) => {
                 self.storage.start_syncing()?;
                 self.mark.flush(&mut self.storage);
@@ -246,6 +248,10 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
                 .mark_recovering()
                 .map(|()| self.report(Done::MarkedRebuild)),
             Write::ClearRecovering => self.storage.clear_recovering(),
+            Write::Flag(is_set) => self
+                .storage
+                .write_flag(*is_set)
+                .map(|()| self.report(Done::FlagWritten)),
         }
     }
 

@@ -12,6 +12,7 @@ impl World {
     pub(super) fn without_faults(seed: u64, nodes: u64, setup: Setup, trace: bool) -> World {
         let mut world = World::new(seed, nodes, trace);
         world.setup = setup.clone();
+        (world.checker.unsynced.is_allowed, world.outlives_loss) = (setup.unsynced_max.is_some(), true);
         world.checker.elections = Elections::new(setup.drift_max_ppm);
         (world.time.is_synchronized, world.uneven.wrong_clock) = (true, None);
         world.uneven.versions = Versions::Latest;

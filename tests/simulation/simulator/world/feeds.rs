@@ -6,7 +6,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use raftline::kv::{Code, Cursor, Event, History, Reply, Store};
+use raftline::kv::{Code, Control, Cursor, Event, History, Reply, Store, decode_control};
 use raftline::raft::{Index, Payload};
 use raftline::unstable;
 use raftline::unstable::base::rng::Rng;
@@ -28,6 +28,8 @@ pub struct Readers {
     events: Vec<Event>,
     pub(super) returns: Returns,
     pub(super) registers: Registers,
+    /// Committed entries were lost, so the reference state stays as it is.
+    pub(super) is_void: bool,
 }
 
 struct Reader {
@@ -67,6 +69,7 @@ impl Readers {
             events: Vec::new(),
             returns: Returns::default(),
             registers: Registers::default(),
+            is_void: false,
         }
     }
 
@@ -85,7 +88,9 @@ impl Readers {
 
     /// Applies entries that this node is the first to see committed to the reference state.
     pub fn on_committed(&mut self, indexes: RangeInclusive<Index>, node: &Node, now: u64) {
-        let Some(process) = &node.process else { return };
+        let Some(process) = node.process.as_ref().filter(|_| !self.is_void) else {
+            return;
+        };
         for index in indexes.start().0..=indexes.end().0 {
             let entry = process
                 .machine()
@@ -102,6 +107,10 @@ impl Readers {
                 Payload::Noop | Payload::Membership(_) => self.store.advance(index),
             }
             self.store.record_changes(&mut self.history);
+            if matches!(&entry.payload, Payload::Command(bytes) if decode_control(bytes) == Some(Control::Gap))
+            {
+                self.cursor = self.history.cursor(None).expect("the end is there");
+            }
             let (cursor, events) = (&mut self.cursor, &mut self.events);
             while self
                 .history

@@ -16,6 +16,7 @@
 //! | `close CLIENT` | The client closes its connection. |
 //! | `pass TIME` | Lets time pass, as in `20ms` or `4.1s`. |
 //! | `elected NODE…` | Lets time pass until one of these nodes is the newest leader. |
+//! | `leaderless` | No node leads. |
 //! | `repeat COUNT LINE` | Runs the rest of the line several times. A `;` separates its commands. |
 //!
 //! A reply is written as `OK`, `nil`, `7`, `text`, `[a b]` or `-CODE`. It is `closed` if the node has closed the
@@ -129,6 +130,9 @@ impl Scenario {
             }
             ["pass", time] => self.world.run_until(self.world.now + micros(time)?),
             ["elected", ref nodes @ ..] => self.world.await_leader(&self.world.ids_of(nodes)?)?,
+            ["leaderless"] => {
+                (self.world.newest_leader()).map_or(Ok(()), |id| Err(format!("node {id} leads")))?
+            }
             ["repeat", count, ref line @ ..] => (0..number::<u64>(count)?).try_for_each(|_| {
                 line.split(|word| *word == ";")
                     .try_for_each(|command| self.perform(command))

@@ -131,7 +131,7 @@ impl World {
 
     pub(super) fn begin_to_stop(&mut self, id: u64) {
         if let Some(process) = &mut self.node(id).process {
-            process.frontend.begin_to_stop();
+            process.begin_to_stop();
         }
     }
 

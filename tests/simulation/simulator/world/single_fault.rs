@@ -8,7 +8,7 @@ mod table;
 use raftline::kv::Reply;
 use raftline::unstable::base::rng::Rng;
 
-use super::{Cache, Jobs, MS, Mark, Report, SCHEDULE_STEP, World, healthy};
+use super::{Cache, Jobs, MS, Mark, Report, SCHEDULE_STEP, World, healthy, memory_commits};
 use crate::simulator::connection::Terms;
 use crate::simulator::node::{Leases, Setup};
 use table::{Row, TABLE, Target};
@@ -66,6 +66,9 @@ fn start(seed: u64, nodes: u64, row: &Row, trace: bool) -> World {
     };
     if row.has_fixed_timeout {
         setup.disk_wait_ms = 0;
+    }
+    if memory_commits::is_chosen(seed) {
+        setup.commit_in_memory(&mut rng);
     }
     let cache = Cache::with_use(row.has_cache, Rng::new(rng.next_u64()));
     cache.limit(&mut setup);

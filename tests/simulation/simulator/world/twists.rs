@@ -167,11 +167,12 @@ impl World {
 
     /// Whether rolling this voter back loses nothing before it is detected. Its last acknowledged entry must be of its
     /// latest term and on a majority of the voters without it. Every future leader then has the entry, and a second
-    /// vote in that term cannot elect another node.
+    /// vote in that term cannot elect another node. No commit in memory may rest on it either.
     fn may_put_back(&self, id: u64) -> bool {
         let disk = &self.nodes[&id].disk;
         let last = disk.durable().last();
         disk.has_copy()
+            && !disk.may_be_flagged()
             && last.term == disk.durable().hard_state.term
             && self.bears_loss_of(id)
             && self.memberships_in_force().all(|membership| {

@@ -13,6 +13,7 @@
 //! | `hang-install NODE TIME` | It takes this long to store the last chunk of the next snapshot that it receives. |
 //! | `tear NODE` | Its disk fails in the middle of the next write. It stays down until `start`. |
 //! | `rebuild NODE` | It discards its data, and recovers from the others. |
+//! | `discard NODE` | The same for a node that is down, whatever the state of the others. |
 //! | `large NODE` | A client sends it a large write, which must cross each link only once. |
 //! | `scripts NODE COUNT TIME` | Clients send it scripts that each run for this long. |
 //! | `quorum-reads NODE` | Its next process has `raft.read_mode = "quorum"`. |
@@ -57,6 +58,7 @@ impl World {
                 self.node(id).disk.was_asked_to_rebuild = true;
                 self.submit(id, "RAFT REBUILD");
             }
+            ("discard", []) => self.node(id).disk.discard(),
             ("large", []) => self.submit_large_write(id),
             ("tear", []) => {
                 self.node(id).is_retired = true;

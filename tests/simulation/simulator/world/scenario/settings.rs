@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `with nodes COUNT` | The cluster has this many voters instead of three. |
 //! | `with read_mode lease` | Sets `raft.read_mode`. |
+//! | `with commit_mode memory` | Sets `raft.commit_mode`. |
+//! | `with unsynced_max COUNT` | The same, with a lower limit on the entries that are committed but not synced. |
 //! | `with redis_mode sentinel` | Sets `redis.mode`. |
 //! | `with max_memory BYTES`, `with snapshot_log_bytes BYTES` | Sets that limit. |
 //! | `with request_timeout TIME` | Sets that limit, which slow disks then do not extend. |
@@ -13,7 +15,7 @@
 use raftline::unstable::node::ReadMode;
 
 use super::{micros, number, ppm};
-use crate::simulator::node::{Leases, Setup};
+use crate::simulator::node::{Leases, Setup, UNSYNCED_MAX};
 use crate::simulator::world::World;
 
 pub(super) struct Settings {
@@ -34,6 +36,8 @@ impl Settings {
         match (name, value) {
             ("nodes", _) => self.nodes = number(value)?,
             ("read_mode", "lease") => (setup.leases, setup.read_mode) = (Leases::All, ReadMode::Lease),
+            ("commit_mode", "memory") => setup.unsynced_max = Some(UNSYNCED_MAX),
+            ("unsynced_max", _) => setup.unsynced_max = Some(number(value)?),
             ("redis_mode", "sentinel") => setup.is_sentinel = true,
             ("request_timeout", _) => {
                 (setup.request_timeout_ms, setup.disk_wait_ms) = (micros(value)? / 1000, 0)
