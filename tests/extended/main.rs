@@ -45,6 +45,7 @@ mod libraries;
 mod local_reads;
 mod lost_tail;
 mod memory;
+mod memory_commits;
 mod overload;
 mod ownership;
 mod partitions;

@@ -322,6 +322,11 @@ impl Cluster {
         self.exit_status(id);
     }
 
+    /// Sends SIGKILL. [`Cluster::ended`] waits for the exit, which a paused disk delays.
+    pub fn begin_to_kill(&self, id: u64) {
+        self.signal(id, Signal::KILL);
+    }
+
     /// Sends SIGTERM, and returns the exit status and the time until the exit.
     pub fn terminate(&mut self, id: u64) -> (ExitStatus, Duration) {
         let start = Instant::now();
