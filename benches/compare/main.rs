@@ -8,6 +8,7 @@
 //! compare apps --delay 1                     # 1 ms between the nodes and for each sync; needs strace
 //! compare apps --sync-delay 2                # 2 ms for each sync, as on a network disk; needs strace
 //! compare breadth --only 'lists|ZADD'        # the CPU time of every command; not among all suites
+//! compare apps --sync-delay 2 --in-memory    # the same with raft.commit_mode = "memory"
 //! compare faults                             # job libraries through faults; needs root; not among all suites
 //! compare memory                             # small containers and full caches; not among all suites
 //! compare proxy                              # the proxy against HAProxy; not among all suites
@@ -109,6 +110,8 @@ struct Arguments {
     bench: bool,
     #[command(flatten)]
     faults: faults::Options,
+    #[command(flatten)]
+    apps: apps::Options,
 }
 
 impl Arguments {

@@ -19,6 +19,7 @@ const SYNCS: &str = "pwrite64,fdatasync,fsync";
 pub struct Delays {
     round_trip: Duration,
     sync: Duration,
+    lease_reads: bool,
     wrappers: TempDir,
 }
 
@@ -27,12 +28,25 @@ impl Delays {
         Delays {
             round_trip: Duration::from_millis(arguments.delay),
             sync: Duration::from_millis(arguments.sync_delay.unwrap_or(arguments.delay)),
+            lease_reads: arguments.apps.lease_reads,
             wrappers: tempfile::tempdir().unwrap(),
         }
     }
 
-    pub fn raftline(&self, program: &Path) -> Cluster {
-        raftline::with_round_trip(raftline::builder().program(&self.wrap(program)), self.round_trip).flushed()
+    pub fn raftline(&self, program: &Path, commits_in_memory: bool) -> Cluster {
+        let mut builder = raftline::builder().program(&self.wrap(program));
+        if commits_in_memory {
+            builder = builder.set("raft", "commit_mode = \"memory\"");
+        }
+        if self.lease_reads {
+            builder = builder.set("raft", "read_mode = \"lease\"");
+        }
+        raftline::with_round_trip(builder, self.round_trip).flushed()
+    }
+
+    /// A program whose disk hangs once it has started and written a few batches.
+    pub fn stalling(&self, program: &Path) -> PathBuf {
+        self.inject(program, "delay_enter=600s:when=40+")
     }
 
     pub fn valkey(&self, appendfsync: &str) -> Replicated {
@@ -43,11 +57,14 @@ impl Delays {
         if self.sync.is_zero() {
             return program.into();
         }
+        self.inject(program, &format!("delay_exit={}us", self.sync.as_micros()))
+    }
+
+    fn inject(&self, program: &Path, delay: &str) -> PathBuf {
         // strace stops a new thread at every system call until the first traced one, hence set_robust_list.
         let script = format!(
             "#!/bin/sh\nexec strace -D -f -qq -o /dev/null --seccomp-bpf -e trace=set_robust_list,{SYNCS} \
-             -e inject={SYNCS}:delay_exit={}us {program:?} \"$@\"\n",
-            self.sync.as_micros()
+             -e inject={SYNCS}:{delay} {program:?} \"$@\"\n"
         );
         let wrapper = TempDir::new_in(&self.wrappers).unwrap().keep().join("delayed");
         fs::write(&wrapper, script).unwrap();

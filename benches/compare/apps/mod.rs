@@ -29,6 +29,23 @@ use self::script::Script;
 use crate::redis::Replicated;
 use crate::{Arguments, median, redis};
 
+#[derive(clap::Args)]
+#[group(skip)]
+pub struct Options {
+    /// In the apps and proxy suites, give the measured build raft.commit_mode = "memory"
+    #[arg(long)]
+    in_memory: bool,
+    /// In the same suites, give all builds raft.read_mode = "lease"
+    #[arg(long)]
+    lease_reads: bool,
+    /// In the apps suite with --baseline, where the clients connect
+    #[arg(long, value_enum, value_delimiter = ',', default_values = ["leader", "follower"])]
+    through: Vec<paired::Through>,
+    /// In the apps suite with --baseline, make the third node of both builds fail
+    #[arg(long, value_enum, requires = "baseline")]
+    third_node: Option<paired::Failure>,
+}
+
 const BACKLOG: usize = 100_000;
 
 /// The name, the script and the jobs of a round, which takes a second or two.
@@ -81,7 +98,7 @@ struct Servers {
 
 impl Servers {
     fn start(arguments: &Arguments, delays: &Delays) -> Servers {
-        let cluster = delays.raftline(&arguments.program);
+        let cluster = delays.raftline(&arguments.program, arguments.apps.in_memory);
         let replicated = ["always", "everysec"].map(|appendfsync| delays.valkey(appendfsync));
         let node = |id| (cluster.client_address(id), cluster.pid(id));
         let [always, everysec] = replicated.each_ref().map(Replicated::primary);

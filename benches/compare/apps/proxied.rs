@@ -30,7 +30,7 @@ pub fn run(arguments: &Arguments) {
     };
     raise_file_limit();
     let delays = Delays::new(arguments);
-    let mut cluster = delays.raftline(&arguments.program);
+    let mut cluster = delays.raftline(&arguments.program, arguments.apps.in_memory);
     let proxy = Sidecar::start_from(&arguments.program, &cluster.addresses(), &[]).ready();
     let (_haproxy, other) = start_haproxy(cluster.client_address(cluster.leader()));
     let (term, idle) = (
