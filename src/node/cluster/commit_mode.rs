@@ -3,6 +3,7 @@
 //! The Raft core has the rules that safety rests on. These conditions keep it from asking members that would not
 //! understand the request, or would ignore it.
 
+use super::space::Space;
 use crate::kv::FeatureLevel;
 use crate::node::context::Context;
 use crate::raft::{DiskWait, NodeId, SYNC_MAX_MS};
@@ -35,9 +36,9 @@ fn obstacle(cx: &Context) -> Option<Obstacle> {
 }
 
 /// Call it regularly.
-pub(crate) fn review_commit_mode(cx: &mut Context) {
+pub(crate) fn review_commit_mode(cx: &mut Context, space: &Space) {
     if cx.options.commits_in_memory && cx.raft.is_leader() {
-        let is_possible = obstacle(cx).is_none();
+        let is_possible = obstacle(cx).is_none() && !space.is_low(cx);
         cx.raft.want_receipts(is_possible);
     }
 }

@@ -241,7 +241,7 @@ impl<C> Replica<C> {
         assign_slots(&mut self.cx);
         configure_settings(&mut self.cx);
         review_read_leases(&mut self.cx);
-        review_commit_mode(&mut self.cx);
+        review_commit_mode(&mut self.cx, &self.space);
         if self.needs_space() {
             let defect = match self.space.is_gone() {
                 true => "has lost its data directory",

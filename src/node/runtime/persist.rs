@@ -237,6 +237,32 @@ mod tests {
     }
 
     #[test]
+    fn a_flag_that_cannot_be_created_delays_no_batch_and_follows_a_later_one() {
+        let (fs, dir) = (SimFs::new(), "data".into());
+        let options = Options {
+            dir,
+            node_id: NodeId(1),
+            segment_size_bytes: 1 << 20,
+            fsync: true,
+        };
+        let (storage, _) = Storage::open(fs.clone(), &options, 1).unwrap();
+        let (disk, mut results) = Disk::start(storage, drop).unwrap();
+        let mut is_written = |index| {
+            disk.submit(Job::Persist(batch(index)));
+            matches!(next_result(&mut results), Some(Done::Persisted { .. }))
+        };
+        assert!(is_written(1));
+        fs.set_lacks_inodes(true);
+        disk.submit(Job::WriteFlag(true));
+        assert!(is_written(2));
+        fs.set_lacks_inodes(false);
+        disk.submit(Job::Persist(batch(3)));
+        let mut rest = std::iter::from_fn(|| next_result(&mut results)).take(2);
+        assert!(rest.any(|done| done == Done::FlagWritten));
+        disk.stop();
+    }
+
+    #[test]
     fn a_batch_waits_for_space_and_later_writes_wait_behind_it() {
         for freed_by_snapshot in [false, true] {
             let fs = SimFs::new();
@@ -411,7 +437,7 @@ mod tests {
         std::fs::write(other.join("lock"), "").unwrap();
         std::fs::rename(&options.dir, parent.path().join("old")).unwrap();
         std::fs::rename(other, &options.dir).unwrap();
-        disk.submit(Job::Persist(batch(4)));
+        disk.submit(Job::Persist(batch(3)));
         assert!(matches!(next_result(&mut results), Some(Done::FilesLost(_))));
         assert!(matches!(next_result(&mut results), Some(Done::DirectoryGone(_))));
         disk.stop();

@@ -46,6 +46,7 @@ struct Disk {
     writes: u64,
     sync_fails_at: Option<u64>,
     free_space_bytes: Option<u64>,
+    lacks_inodes: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -107,6 +108,12 @@ impl SimFs {
     /// Sets the free space. `None` means unlimited.
     pub fn set_free_space_bytes(&self, bytes: Option<u64>) {
         self.disk().free_space_bytes = bytes;
+    }
+
+    /// Makes it impossible to create a file, whatever space is free.
+    #[cfg(test)]
+    pub(crate) fn set_lacks_inodes(&self, lacks_inodes: bool) {
+        self.disk().lacks_inodes = lacks_inodes;
     }
 
     /// The number of changes so far: writes, syncs of files and directories, and changes to directory entries.
@@ -367,6 +374,9 @@ impl Fs for SimFs {
         let mut disk = self.disk();
         if disk.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        if disk.lacks_inodes {
+            return Err(io::ErrorKind::StorageFull.into());
         }
         let id = disk.files.keys().next_back().map_or(0, |last| last + 1);
         disk.files.insert(id, Content::default());

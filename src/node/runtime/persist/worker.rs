@@ -49,6 +49,8 @@ pub(super) struct Worker<F: Fs, R> {
     writes: VecDeque<Write>,
     /// Set while the first of `writes` is waiting for space.
     retry_at: Option<Instant>,
+    /// A change of the flag that has found no space. No write depends on it, so it is repeated behind the next batch.
+    postponed_flag: Option<Write>,
     /// At most two: a snapshot of this node's own state, and one from a leader that the log overtook.
     dropping: VecDeque<Dropping>,
     /// The latest snapshot from a leader. The batch that installs it may be queued behind one that is waiting.
@@ -71,6 +73,7 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
             remove,
             writes: VecDeque::new(),
             retry_at: None,
+            postponed_flag: None,
             dropping: VecDeque::new(),
             mark: MarkSchedule::start()?,
             received: None,
@@ -138,7 +141,10 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
 
     fn accept(&mut self, job: Job) -> Result<(), PersistError> {
         match job {
-            Job::Persist(batch) => self.writes.push_back(Write::Batch(batch)),
+            Job::Persist(batch) => {
+                self.writes.push_back(Write::Batch(batch));
+                self.writes.extend(self.postponed_flag.take());
+            }
             Job::SetClusterId(id) => self.writes.push_back(Write::ClusterId(id)),
             Job::KeepContradicted => self.writes.push_back(Write::KeepContradicted),
             Job::MarkRebuild => self.writes.push_back(Write::MarkRebuild),
@@ -214,6 +220,9 @@ impl<F: Fs, R: Fn(ObsoleteFiles<F>)> Worker<F, R> {
                     tracing::info!("disk space is available again; the pending write has completed");
                     self.retry_at = None;
                     self.report_free_space();
+                }
+                Err(error) if error.is_retryable() && matches!(write, Write::Flag(_)) => {
+                    self.postponed_flag = Some(write);
                 }
                 Err(error) if error.is_retryable() && self.release_history() => self.writes.push_front(write),
                 Err(error) if error.is_retryable() => {
