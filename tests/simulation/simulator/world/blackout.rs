@@ -169,7 +169,7 @@ impl Blackouts {
                     false => Reply::Nil,
                 }
             });
-            let expected = Reply::List(Vec::from_iter(expected).into());
+            let expected = Reply::List(Vec::from_iter(expected));
             let found = world.call_node(id, format!("MGET {}", keys.join(" ")));
             assert!(
                 found.as_ref() == Some(&expected),
