@@ -228,8 +228,10 @@ fn small_keys_are_bundled_unless_the_user_or_the_request_limit_forbids_it() {
             (0..keys).map(line).collect::<String>(),
         )
         .unwrap();
-        let script = "export RAFTLINE_PASSWORD=secret RAFTLINE_USER=app; raftline import --dry-run input; \
-                      raftline import input; raftline cli HGET 99 f; raftline cli INFO commandstats";
+        // Both imports exit with 1, for the key that they skip.
+        let script = "export RAFTLINE_PASSWORD=secret RAFTLINE_USER=app; \
+                      raftline import --dry-run input || test $? = 1; raftline import input || test $? = 1; \
+                      raftline cli HGET 99 f; raftline cli INFO commandstats";
         let output = run(&cluster, 1, script).1;
         let count = if is_bundled { "2,999" } else { "99" };
         for text in [

@@ -21,6 +21,7 @@ use support::snapshots::small_log;
 use support::wait::{SOON, wait_until};
 use support::workload::put;
 
+use super::state::is_shifted;
 use super::stored::directory_of;
 use super::{Release, State, assert_reads_as, inspect};
 use crate::blocking::block;
@@ -78,7 +79,14 @@ pub fn check(release: &Release) {
 
 fn assert_serves(cluster: &Cluster, id: u64, release: &Release, replies: &Value, uncommitted: &Reply) {
     for (line, expected) in replies.as_object().unwrap() {
-        assert_eq!(&format!("{:?}", cluster.call(id, line)), expected, "{line}");
+        let (reply, expected) = (
+            format!("{:?}", cluster.call(id, line)),
+            expected.as_str().unwrap(),
+        );
+        let [times, expected_times] = [reply.as_str(), expected].map(integers);
+        if !(line.contains("EXPIRETIME") && is_shifted(&times, &expected_times, cluster.corrected_ms())) {
+            assert_eq!(reply, expected, "{line}");
+        }
     }
     assert_eq!(&cluster.call(id, "GET uncommitted"), uncommitted);
     assert_eq!(cluster.call(id, "GET committed"), Reply::text("1"));
@@ -88,6 +96,12 @@ fn assert_serves(cluster: &Cluster, id: u64, release: &Release, replies: &Value,
             (jobs == ["1", "2", "3"]).then_some(()).ok_or(jobs)
         });
     }
+}
+
+/// The integers in the debug text of a reply.
+fn integers(text: &str) -> Reply {
+    let numbers = text.split(['(', ')']).filter_map(|part| part.parse().ok());
+    Reply::List(numbers.map(Reply::Integer).collect())
 }
 
 fn record(release: &Release, into: &Path) {

@@ -272,7 +272,7 @@ impl State {
 }
 
 /// Whether the expiry times are at most `ms` later than expected.
-fn is_shifted(reply: &Reply, expected: &Reply, ms: i64) -> bool {
+pub fn is_shifted(reply: &Reply, expected: &Reply, ms: i64) -> bool {
     match (reply, expected) {
         (Reply::Integer(time), Reply::Integer(expected @ 0..)) => (0..=ms).contains(&(time - expected)),
         (Reply::List(all), Reply::List(expected)) if all.len() == expected.len() => all
