@@ -437,7 +437,7 @@ mod tests {
         std::fs::write(other.join("lock"), "").unwrap();
         std::fs::rename(&options.dir, parent.path().join("old")).unwrap();
         std::fs::rename(other, &options.dir).unwrap();
-        disk.submit(Job::Persist(batch(3)));
+        disk.submit(Job::Persist(batch(4)));
         assert!(matches!(next_result(&mut results), Some(Done::FilesLost(_))));
         assert!(matches!(next_result(&mut results), Some(Done::DirectoryGone(_))));
         disk.stop();
