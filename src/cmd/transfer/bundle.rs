@@ -7,7 +7,6 @@ use super::compare::Digest;
 use super::rdb_writer::put_plain;
 use super::record::Record;
 use crate::cmd::remote::{Request, request};
-use crate::kv::ValueType;
 
 /// Added to the size of each key and item, so that a batch also has a bounded number of them.
 const KEY_OVERHEAD: usize = 64;
@@ -23,11 +22,6 @@ pub(super) struct Bundle {
 }
 
 impl Bundle {
-    /// Whether it can hold this first record of a key.
-    pub(super) fn takes(record: &Record) -> bool {
-        !record.more && record.is_plain() && record.kind != ValueType::Stream
-    }
-
     pub(super) fn last_key(&self) -> Option<&Bytes> {
         self.keys.last().map(|(key, _)| key)
     }

@@ -17,6 +17,7 @@ use super::bundle::{Bundle, Bundled};
 use super::capacity::Need;
 use super::compare::{self, DIFFERENT, Digest, EQUAL};
 use super::library::{self, Library};
+use super::rdb_writer::has_plain_encoding;
 use super::record::{Record, quoted, unix_ms, weight};
 use super::senders::{Outcome, Senders, Transaction};
 use super::server::{Cluster, Server};
@@ -290,7 +291,10 @@ impl Loader {
         }
         if self.policy.dry_run {
             self.probe(chunk);
-        } else if self.current == Current::Empty && Bundle::takes(chunk) && self.may_combine(&chunk.key)? {
+        } else if self.current == Current::Empty
+            && has_plain_encoding(chunk)
+            && self.may_combine(&chunk.key)?
+        {
             return self.add_to_bundle(record);
         } else if chunk.kind == ValueType::String && !chunk.more && self.staged.is_none() {
             self.set_string(chunk);

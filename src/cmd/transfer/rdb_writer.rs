@@ -52,7 +52,7 @@ impl<W: Write> FileWriter<W> {
             out.push(opcode::DATABASE);
             put_length(out, record.database.into());
         }
-        if self.value.is_none() && !record.more && record.is_plain() && record.kind != ValueType::Stream {
+        if self.value.is_none() && has_plain_encoding(record) {
             put_plain(out, record, Some(&record.key))?;
             return Ok(self.out.write_all(out)?);
         }
@@ -82,6 +82,11 @@ impl<W: Write> FileWriter<W> {
         out.write_all(&digest.finalize().to_le_bytes())?;
         Ok(out.flush()?)
     }
+}
+
+/// Whether [`put_plain`] can write this first record of a key.
+pub(super) fn has_plain_encoding(record: &Record) -> bool {
+    !record.more && record.is_plain() && record.kind != ValueType::Stream
 }
 
 /// Appends a whole key that is [plain](Record::is_plain). A file has its name, but the values of `IMPORT KEYS` do not.

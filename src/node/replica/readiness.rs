@@ -88,20 +88,18 @@ impl<C> Replica<C> {
 
     fn doubt_problem(&self) -> String {
         let raft = &self.cx.raft;
-        let others = Vec::from_iter(raft.membership().others(raft.id()));
-        let is_absent = |id: &&NodeId| raft.membership().is_voter(**id) && !self.roster.is_connected(**id);
+        let is_absent = |id: &NodeId| raft.membership().is_voter(*id) && !self.roster.is_connected(*id);
+        let absent = Vec::from_iter(raft.membership().others(raft.id()).filter(is_absent));
+        let election = |step: &str| {
+            format!(
+                "an election needs a voter that has not crashed, or else all voters: {step}, or see \
+                 docs/operations/lost-majority.md"
+            )
+        };
         let remedy = match raft.leader() {
             Some(_) => "it is fetching them from the leader, so do not stop any other node".into(),
-            None if !others.iter().any(|id| is_absent(&id)) => {
-                "an election needs a voter that has not crashed, or else all voters: check STATUS on the others, or \
-                 see docs/operations/lost-majority.md"
-                    .into()
-            }
-            None => format!(
-                "an election needs a voter that has not crashed, or else all voters: start {}, or see \
-                 docs/operations/lost-majority.md",
-                list(others.iter().filter(is_absent))
-            ),
+            None if absent.is_empty() => election("check STATUS on the others"),
+            None => election(&format!("start {}", list(absent.iter()))),
         };
         format!("this node crashed while writes were committed in memory, and may lack some; {remedy}")
     }
