@@ -113,7 +113,7 @@ fn register_protection(metrics: &mut Metrics, node: &Node) {
         /// Unix time at which the last backup was complete; 0 before the first
         gauge last_backup_timestamp_seconds = node.protection().last_backup.map_or(0, |backup| backup.at_ms / 1000);
         /// Settings that all members should share, and that differ
-        gauge differing_settings = node.protection().warnings.len() as u64;
+        gauge differing_settings = node.protection().differing_settings as u64;
     }
     let mut register = |name, help, label, values: fn(Protection) -> Vec<String>| {
         let node = node.clone();

@@ -9,6 +9,7 @@ use support::membership::{assert_not_ready, wait_for_page};
 use support::wait::{SOON, wait_for, wait_until};
 use support::workload::{Writers, meanwhile, put, put_eventually};
 
+use crate::daily::protection::wait_for_metrics;
 use crate::stalls::pause_all;
 
 const MEMORY: &str = "commit_mode = \"memory\"";
@@ -239,6 +240,7 @@ fn status_says_why_writes_wait_for_disks() {
         leader,
         &format!("because node {follower} does not respond"),
     );
+    wait_for_metrics(&cluster, leader, &["differing_settings 0"]);
 
     let builder = Cluster::builder(3).set("raft", MEMORY);
     let pinned = builder.set("cluster", "max_feature_level = 8").start().flushed();

@@ -30,6 +30,9 @@ pub(crate) struct Protection {
     /// ready.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// How many of those are about a difference. Only this node's metrics use it.
+    #[serde(skip)]
+    pub differing_settings: usize,
 }
 
 /// When `raftline backup` last completed.

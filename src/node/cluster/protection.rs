@@ -68,7 +68,7 @@ pub(crate) fn protection(cx: &Context) -> Protection {
     let others = cx.member_reports();
     let mut members = BTreeMap::from_iter(others.filter_map(|(id, last)| Some((id, last.report.settings?))));
     members.insert(cx.raft.id(), common_settings(cx));
-    let differences = ROWS.iter().filter_map(|row| difference(row, &members));
+    let differences = Vec::from_iter(ROWS.iter().filter_map(|row| difference(row, &members)));
     Protection {
         failures_tolerated: failures_tolerated(cx),
         delivery: cx.store.delivery_mode().name().into(),
@@ -80,7 +80,8 @@ pub(crate) fn protection(cx: &Context) -> Protection {
             at_ms,
             age_ms: cx.now.wall_ms.saturating_sub(at_ms),
         }),
-        warnings: differences.chain(commit_warning(cx)).collect(),
+        differing_settings: differences.len(),
+        warnings: differences.into_iter().chain(commit_warning(cx)).collect(),
     }
 }
 

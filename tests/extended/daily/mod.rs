@@ -10,7 +10,7 @@ mod hot_keys;
 mod lock;
 mod monitoring;
 mod moving;
-mod protection;
+pub mod protection;
 mod proxies;
 mod sharding;
 mod sizing;

@@ -64,6 +64,20 @@ fn a_member_without_space_transfers_leadership_each_time_it_is_elected() {
 }
 
 #[test]
+fn a_leader_that_runs_low_on_space_is_named_as_the_reason_to_wait_for_disks() {
+    let (mut world, _) = World::with_leader(3, |options| options.commits_in_memory = true);
+    world.transfer_to(1);
+    world.free_space(1, 900);
+    world.pass(5000);
+    assert_eq!(put(&mut world, 2), Reply::Ok);
+    let leader = world.wait_for_leader();
+    let protection = crate::node::cluster::protection(world.machine(leader).context());
+    assert_eq!(protection.differing_settings, 0);
+    let warnings = protection.warnings.concat();
+    assert!(warnings.ends_with("node 1 is low on disk space"), "{warnings}");
+}
+
+#[test]
 fn one_follower_without_space_falls_behind_until_it_is_needed() {
     let mut world = with_low(3, &[3]);
     let before = world.machine(3).status().last_index;
