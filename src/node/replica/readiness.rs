@@ -88,8 +88,14 @@ impl<C> Replica<C> {
 
     fn doubt_problem(&self) -> String {
         let raft = &self.cx.raft;
-        let is_absent = |id: &NodeId| raft.membership().is_voter(*id) && !self.roster.is_connected(*id);
-        let absent = Vec::from_iter(raft.membership().others(raft.id()).filter(is_absent));
+        let others = raft.membership().others(raft.id());
+        let voters = others.filter(|id| raft.membership().is_voter(*id));
+        let (connected, absent): (Vec<_>, Vec<_>) = voters.partition(|id| self.roster.is_connected(*id));
+        let cannot_vote = |id: &NodeId| {
+            let report = self.cx.peers.report(*id);
+            report.is_none_or(|report| report.disk_stalled || report.diverged || report.reserve_depleted)
+        };
+        let impaired = Vec::from_iter(connected.into_iter().filter(cannot_vote));
         let election = |step: &str| {
             format!(
                 "an election needs a voter that has not crashed, or else all voters: {step}, or see \
@@ -98,8 +104,9 @@ impl<C> Replica<C> {
         };
         let remedy = match raft.leader() {
             Some(_) => "it is fetching them from the leader, so do not stop any other node".into(),
-            None if absent.is_empty() => election("check STATUS on the others"),
-            None => election(&format!("start {}", list(absent.iter()))),
+            None if !absent.is_empty() => election(&format!("start {}", list(absent.iter()))),
+            None if !impaired.is_empty() => election(&format!("check {}", list(impaired.iter()))),
+            None => election("check STATUS on the others"),
         };
         format!("this node crashed while writes were committed in memory, and may lack some; {remedy}")
     }
