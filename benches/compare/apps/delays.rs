@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use support::cluster::Cluster;
 use tempfile::TempDir;
 
@@ -70,5 +71,14 @@ impl Delays {
         fs::write(&wrapper, script).unwrap();
         fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
         wrapper
+    }
+}
+
+/// Ends the delays of a server, if it has any.
+pub fn kill_tracer(pid: u32) {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
+    if let Some(tracer) = tracer.and_then(|pid| Pid::from_raw(pid.trim().parse().ok()?)) {
+        let _ = kill_process(tracer, Signal::KILL);
     }
 }

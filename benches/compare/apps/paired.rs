@@ -11,7 +11,7 @@ use support::scripts::Installation;
 use support::sidecar::Sidecar;
 use support::wait::{SOON, wait_until};
 
-use super::delays::Delays;
+use super::delays::{Delays, kill_tracer};
 use super::script::Script;
 use super::workloads;
 use crate::{Arguments, median};
@@ -73,6 +73,15 @@ impl Build {
     fn cpu_seconds(&self) -> f64 {
         let of_node = |id: &u64| cpu_time(self.cluster.pid(*id)).as_secs_f64();
         self.running.iter().map(of_node).sum()
+    }
+}
+
+impl Drop for Build {
+    /// A node does not end while strace holds one of its threads.
+    fn drop(&mut self) {
+        self.running
+            .iter()
+            .for_each(|id| kill_tracer(self.cluster.pid(*id)));
     }
 }
 
