@@ -21,7 +21,7 @@ fn the_manual_leads_from_the_package_to_a_secured_cluster_and_back() {
         return;
     };
 
-    let [init, start, check] = manual("install", "Create a cluster");
+    let [init, _, start, _, check] = manual("install", "Create a cluster");
     machines[0].sh(&init);
     deploy(&machines, "prod", &start);
     machines[0].wait_for(&check, "is healthy");

@@ -1,5 +1,5 @@
-//! Runs the page that sets up a queue and a cache. The first machine is also the operator's, the application's and the
-//! monitoring host.
+//! Runs the manual's steps that set up a queue and a cache. The first machine is also the operator's, the application's
+//! and the monitoring host.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::machine::Machine;
 use crate::package::{copy, deploy, manual, three_machines};
 use crate::source;
 
-const PAGE: &str = "queue-and-cache";
+const PAGE: &str = "install";
 const JOBS: usize = 2000;
 
 /// Adds the jobs, and then gives the cache several times the servers' memory.
@@ -36,16 +36,16 @@ fn every_job_survives_a_full_cache_and_the_loss_of_the_leader() {
     let Some(installation) = Installation::find().filter(|_| has_tools) else {
         return;
     };
-    let [_, install] = manual(PAGE, "1. Install the package");
+    let [_, install] = manual(PAGE, "Install the Debian package");
     let Some(machines) = three_machines(&install) else {
         return;
     };
     let own = &machines[0];
     let check = start_servers(&machines);
-    let [create_user] = manual(PAGE, "4. Create a user");
+    let [create_user] = manual(PAGE, "Create a user");
     let printed = own.sh(&format!(". prod/admin.env; {create_user}"));
     let url = printed.strip_prefix("OK\n").expect(&printed);
-    let [start_proxy] = manual(PAGE, "5. Start the proxy");
+    let [start_proxy] = manual(PAGE, "Start the proxy");
     own.sh(&format!("cd prod/proxy; {start_proxy}"));
     monitor(own);
 
@@ -86,8 +86,7 @@ fn start_servers(machines: &[Machine]) -> String {
             printf '[Service]\nEnvironment=RAFTLINE_LIMITS__MAX_RESIDENT_MEMORY=160MiB\n' > raftline.service.d/s.conf
             systemctl daemon-reload");
     }
-    let [init] = manual(PAGE, "2. Generate the configuration");
-    let [start, check] = manual(PAGE, "3. Start the servers");
+    let [_, init, _, start, check] = manual(PAGE, "Create a cluster");
     machines[0].sh(&init);
     deploy(machines, "prod", &start);
     machines[0].wait_for(&check, &block("text"));
@@ -102,7 +101,7 @@ fn monitor(machine: &Machine) {
         "systemd-sysusers --inline 'u prometheus -'; mkdir -p /etc/prometheus /etc/default /var/lib/prometheus
         chown prometheus /var/lib/prometheus; echo ARGS= > /etc/default/prometheus",
     );
-    let [configure] = manual(PAGE, "7. Set up alerts");
+    let [configure] = manual(PAGE, "Set up alerts");
     machine.sh(&format!("cd prod; {configure}"));
     machine.wait_for("curl -sS '127.0.0.1:9090/api/v1/query?query=sum(up)'", r#","3"]"#);
 }
