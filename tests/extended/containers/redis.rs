@@ -287,7 +287,8 @@ fn the_node_grows_to_three_as_the_manual_says() {
         let (specs, checks): (Vec<_>, Vec<_>) = documented(engine, 1).into_iter().unzip();
         let mut nodes = Vec::from_iter(specs.into_iter().map(|spec| up(engine, spec, &check)));
         assert!(shell(&nodes[1], &checks[1]).is_err());
-        for line in MANUAL
+        let (_, growing) = MANUAL.split_once("## Grow to three nodes").unwrap();
+        for line in growing
             .lines()
             .filter_map(|line| line.strip_prefix("docker compose exec redis "))
         {
