@@ -62,7 +62,10 @@ fn a_lost_machine_is_replaced_and_the_bundles_restore_without_it() {
     it.wait_for(&format!("{CLI} SET c 1"), "OK");
     it.sh(0, "echo '# an edit' >>prod/node-1/raftline.toml");
 
-    let init = example("docs/operations/replace-node.md", "raftline init");
+    let init = example(
+        "docs/operations/membership.md",
+        "raftline init --dir prod --replace",
+    );
     let instructions = it.sh(0, &init.replace("10.0.0.", "$N"));
     it.start(4);
     // The printed `RAFT ADD` must also work after the node has joined by itself.
