@@ -14,7 +14,7 @@ use super::{CLIENT_PORT, PASSWORD, StatefulSet, cli, create_secrets, poll, servi
 
 /// The `kubectl exec` command in the manual that contains this text.
 pub fn documented(text: &str) -> &'static str {
-    let mut lines = include_str!("../../../docs/operations/kubernetes-data.md").lines();
+    let mut lines = include_str!("../../../docs/operations/kubernetes.md").lines();
     lines
         .find(|line| line.starts_with("kubectl exec ") && line.contains(text))
         .expect(text)

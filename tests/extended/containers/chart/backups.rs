@@ -61,7 +61,7 @@ fn a_fetch_mounts_the_backups_of_each_shard_and_touches_no_other_object() {
 fn the_documented_upload_runs_after_the_backup() {
     let Some(chart) = Chart::new() else { return };
     let values = example(
-        include_str!("../../../../docs/operations/kubernetes-data.md"),
+        include_str!("../../../../docs/operations/kubernetes.md"),
         "rclone",
     );
     let extra = "backup.volumes[0].name=ca,backup.after.volumeMounts[0].name=ca";
