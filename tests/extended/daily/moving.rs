@@ -17,7 +17,7 @@ fn ask(server: &Server, command: &str) -> String {
 
 /// The commands of the manual's procedure, for this server.
 fn procedure(server: &Server) -> String {
-    let page = include_str!("../../../docs/operations/export.md");
+    let page = include_str!("../../../docs/operations/import.md");
     let (_, section) = page.split_once("## Move back to Redis").unwrap();
     let (_, block) = section.split_once("```sh").unwrap();
     let commands = block.split("```").next().unwrap();
