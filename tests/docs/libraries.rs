@@ -1,4 +1,4 @@
-//! Runs the settings of the guides to Java and Go, and `examples/Connect.java`, against a cluster from `raftline init`.
+//! Runs the manual's settings for Java and Go, and `examples/Connect.java`, against a cluster from `raftline init`.
 //!
 //! `tests/compat/install.sh` compiles the programs.
 
@@ -12,9 +12,9 @@ use support::tools::{raftline, skip};
 use support::wait::{SOON, wait_for, wait_until};
 use tempfile::TempDir;
 
-use crate::page::blocks;
+use crate::page::{Block, blocks};
 
-pub const JAVA_PAGE: &str = "docs/guides/java.md";
+pub const PAGE: &str = "docs/guides/examples.md";
 
 #[test]
 fn the_examples_connect_with_tls_and_a_password() {
@@ -27,7 +27,7 @@ fn the_examples_connect_with_tls_and_a_password() {
     save_settings(directory, &addresses);
     let init = format!("init --dir prod --redis-mode sentinel {}", addresses.join(" "));
     output(directory, &format!("exec \"$0\" {init}"), &raftline()).unwrap();
-    for block in blocks(JAVA_PAGE).iter().filter(|block| block.kind == "sh") {
+    for block in blocks(PAGE).iter().filter(|block| block.kind == "sh") {
         let script = format!(". prod/admin.env; {}", block.lines.join("\n"));
         output(directory, &script, &raftline()).unwrap();
     }
@@ -63,9 +63,14 @@ fn the_examples_connect_with_tls_and_a_password() {
     }
 }
 
-/// Writes each block that starts with a file's name, with these addresses for those of the page.
+/// Whether the block is a configuration file of a Java library.
+pub fn is_java_settings(block: &Block) -> bool {
+    ["properties", "yaml"].contains(&block.kind.as_str())
+}
+
+/// Writes each such block that starts with a file's name, with these addresses for those of the page.
 fn save_settings(directory: &Path, addresses: &[String]) {
-    for block in blocks(JAVA_PAGE) {
+    for block in blocks(PAGE).into_iter().filter(is_java_settings) {
         if let Some(name) = block.lines[0].strip_prefix("# ") {
             let text = (1..)
                 .zip(addresses)

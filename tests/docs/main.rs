@@ -10,7 +10,7 @@
 //! | other `console` | Run by bash beside a copy of `examples/*.sh`; in the output shown, `…` matches anything |
 //! | `toml` starting with `[node]` | Parsed as a complete configuration |
 //! | `python`, `js`, `rust`, `ruby`, `php`, `go` | Run by `tests/extended/init/manual.rs`, or checked by `recipes` |
-//! | Any in the guides to Java and Go | Run by `libraries`, and checked by `recipes` |
+//! | The settings for Java, go-redis and rueidis | Run by `libraries`, and checked by `recipes` |
 //! | `sh`, `text`, `yaml`, other `toml` | Not run here |
 //!
 //! Port 7238 and `/var/lib/raftline` are replaced by the test node's port and data directory. A reply of the form
