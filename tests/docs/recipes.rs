@@ -1,10 +1,11 @@
-//! The guides show the settings that `compare faults` and `tests/compat` run.
+//! The manual shows the settings that `compare faults` and `tests/compat` run.
 
-use crate::page::{blocks, files, read};
+use crate::libraries::{PAGE as EXAMPLES, is_java_settings};
+use crate::page::{Block, blocks, files, read};
 
-/// Asserts that the page's blocks of the chosen kinds are the files of the directory.
-fn assert_shows(page: &str, is_chosen: fn(&str) -> bool, directory: &str) {
-    let blocks = blocks(page).into_iter().filter(|block| is_chosen(&block.kind));
+/// Asserts that the page's chosen blocks are the files of the directory.
+fn assert_shows(page: &str, is_chosen: fn(&Block) -> bool, directory: &str) {
+    let blocks = blocks(page).into_iter().filter(is_chosen);
     let mut shown = Vec::from_iter(blocks.map(|block| block.lines.join("\n") + "\n"));
     let mut measured = Vec::from_iter(files(directory, "").iter().map(|file| read(file)));
     shown.sort();
@@ -13,35 +14,32 @@ fn assert_shows(page: &str, is_chosen: fn(&str) -> bool, directory: &str) {
 }
 
 #[test]
-fn the_guide_to_queues_has_the_measured_recipes() {
+fn the_page_on_clients_has_the_measured_recipes() {
     assert_shows(
-        "docs/guides/queues.md",
-        |kind| !["console", "transcript", "sh"].contains(&kind),
+        "docs/reference/clients.md",
+        |block| block.kind != "sh",
         "benches/compare/faults/scripts/recipes",
     );
 }
 
 #[test]
-fn the_guide_to_go_has_the_measured_recipes() {
+fn the_examples_have_the_measured_recipes_for_go() {
     assert_shows(
-        "docs/guides/go.md",
-        |kind| kind == "go",
+        EXAMPLES,
+        |block| block.kind == "go" && block.lines[0] == "package recipes",
         "tests/compat/go/recipes",
     );
 }
 
 #[test]
-fn the_guide_to_java_has_the_measured_recipes() {
-    let (page, settings) = (
-        crate::libraries::JAVA_PAGE,
-        "tests/compat/java/src/main/resources/manual",
-    );
-    assert_shows(page, |kind| ["properties", "yaml"].contains(&kind), settings);
+fn the_examples_have_the_measured_recipes_for_java() {
+    let settings = "tests/compat/java/src/main/resources/manual";
+    assert_shows(EXAMPLES, is_java_settings, settings);
 
     let unindented = |text: String| Vec::from_iter(text.lines().map(str::trim)).join("\n");
     let sources = files("tests/compat/java", ".java");
     let program = unindented(sources.iter().map(|file| read(file)).collect());
-    for block in blocks(page).iter().filter(|block| block.kind == "java") {
+    for block in blocks(EXAMPLES).iter().filter(|block| block.kind == "java") {
         let is_compiled = program.contains(&unindented(block.lines.join("\n")));
         assert!(
             is_compiled,

@@ -1,4 +1,4 @@
-//! The recipes of the guide to queues on a cluster from `raftline init`. Those of 0.1.6 have neither a login nor TLS.
+//! The recipes for job libraries on a cluster from `raftline init`. Those of 0.1.6 have neither a login nor TLS.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,7 +16,7 @@ fn each_recipe_logs_in_with_tls_and_does_not_depend_on_the_first_node() {
     let Some(installation) = Installation::find().filter(|_| require_tool("ruby")) else {
         return;
     };
-    let mut it = Deployment::initialized_as_in("docs/guides/queues.md");
+    let mut it = Deployment::initialized_as_in("docs/reference/clients.md");
     it.sh(
         0,
         &format!("{CLI} ACL SETUSER app on '>secret' '~*' '&*' +@all -@admin"),
