@@ -8,7 +8,7 @@ import io.lettuce.core.masterreplica.MasterReplica;
 import java.io.File;
 import java.time.Duration;
 
-/** Connects with Lettuce, as docs/guides/java.md describes. */
+/** Connects with Lettuce, as docs/guides/examples.md describes. */
 public class Connect {
     static RedisURI.Builder secured() {
         return RedisURI.builder().withSsl(true)

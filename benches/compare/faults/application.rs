@@ -44,7 +44,7 @@ pub enum Library {
 pub enum Settings {
     /// Only the addresses of the sentinels, or that of the proxy
     Defaults,
-    /// Those of the guide to queues
+    /// Those of the manual's recipes
     Recipe,
 }
 
