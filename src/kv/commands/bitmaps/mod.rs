@@ -4,6 +4,8 @@ pub(super) mod combine;
 mod editor;
 pub(super) mod fields;
 
+use multiversion::multiversion;
+
 use super::collections::prelude::*;
 use super::strings::slice_range;
 
@@ -87,10 +89,15 @@ fn is_set(string: Text<'_>, offset: usize) -> bool {
     byte.is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0)
 }
 
+/// The baseline of x86-64 has no instruction for this.
+#[multiversion(targets("x86_64+avx2+popcnt"))]
 fn count_ones(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
-    let of_words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
-    (of_words.sum::<u32>() + rest.iter().map(|byte| byte.count_ones()).sum::<u32>()) as usize
+    let of_words = words
+        .iter()
+        .map(|word| u64::from_ne_bytes(*word).count_ones() as usize);
+    let of_rest = rest.iter().map(|byte| byte.count_ones() as usize);
+    of_words.sum::<usize>() + of_rest.sum::<usize>()
 }
 
 impl ReadOp for CountBits {

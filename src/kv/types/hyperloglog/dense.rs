@@ -1,5 +1,7 @@
 //! The dense encoding: six bits for each register, starting at the least significant bit of the first byte.
 
+use multiversion::multiversion;
+
 use super::REGISTERS;
 
 const REGISTER_BITS: usize = 6;
@@ -57,6 +59,7 @@ pub(super) fn set(body: &mut [u8], index: usize, value: u8) {
 const BLOCK_LEN: usize = 256;
 const BLOCK_BYTES: usize = BLOCK_LEN / GROUP_LEN * size_of::<Group>();
 
+#[multiversion(targets("x86_64+avx2"))]
 pub(super) fn merge_into(body: &[u8], registers: &mut [u8]) {
     let blocks = body.as_chunks::<BLOCK_BYTES>().0.iter();
     for (block, registers) in blocks.zip(registers.as_chunks_mut::<BLOCK_LEN>().0) {
@@ -77,6 +80,7 @@ pub(super) fn merge_into(body: &[u8], registers: &mut [u8]) {
 }
 
 /// Appends the registers to `out`.
+#[multiversion(targets("x86_64+avx2"))]
 pub(super) fn encode(registers: &[u8], out: &mut Vec<u8>) {
     for registers in registers.as_chunks::<BLOCK_LEN>().0 {
         let (mut groups, mut block) = ([0; BLOCK_LEN / GROUP_LEN], [[0; 3]; BLOCK_LEN / GROUP_LEN]);

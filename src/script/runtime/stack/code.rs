@@ -2,7 +2,7 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
-use mlua::ffi;
+use mlua_sys as ffi;
 
 use super::frame::{Call, require};
 use crate::script::runtime::fault::Fallible;

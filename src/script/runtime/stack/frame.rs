@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ffi::c_int;
 use std::rc::Rc;
 
-use mlua::ffi;
+use mlua_sys as ffi;
 
 use crate::kv::err;
 use crate::script::runtime::context::Context;

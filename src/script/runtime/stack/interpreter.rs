@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::ffi::{c_int, c_void};
 use std::rc::Rc;
 
-use mlua::ffi;
+use mlua_sys as ffi;
 
 use super::frame::{Call, Stored, Value, require};
 use crate::script::api::Budget;
