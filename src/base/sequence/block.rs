@@ -283,7 +283,7 @@ pub(super) struct Packer {
 
 impl Packer {
     /// Returns the items so far if the new one does not fit beside them.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, item: &[u8]) -> Option<Block> {
         let bytes = self.run().bytes() + item.len() + 2;
         let full = (bytes > MAX_BYTES || self.len == MAX_ITEMS).then(|| self.take());

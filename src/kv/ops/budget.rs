@@ -129,6 +129,12 @@ pub(in crate::kv) struct Visited {
     pub(in crate::kv) bytes: usize,
 }
 
+#[cold]
+fn too_long_element(max_bytes: usize) -> Error {
+    let text = format!("element exceeds maximum allowed size ({max_bytes} bytes)");
+    Error::new(Code::Err, text)
+}
+
 impl Budget {
     pub(crate) const fn new(work: usize, reply: usize, seed: u64) -> Budget {
         Budget {
@@ -434,11 +440,11 @@ impl Budget {
     }
 
     /// Pays for storing an element, and checks its length.
+    #[inline]
     pub(in crate::kv) fn insert(&mut self, name: &[u8], value: &[u8]) -> Result<(), Error> {
         let max_bytes = self.limit.sizes().value_bytes;
         if name.len().max(value.len()) > max_bytes {
-            let text = format!("element exceeds maximum allowed size ({max_bytes} bytes)");
-            return Err(Error::new(Code::Err, text));
+            return Err(too_long_element(max_bytes));
         }
         self.store(name.len() + value.len())
     }

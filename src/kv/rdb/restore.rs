@@ -122,6 +122,7 @@ impl ValueBuilder {
     }
 
     /// Adds an item of a collection. Returns whether it is new.
+    #[inline]
     fn push(&mut self, item: &Item<'_>, clock: Clock) -> Result<bool, Error> {
         if self.collection.is_none() && self.list.is_none() && !self.batch.push(item) {
             match self.batch.take().or_else(|| Collection::empty(item.kind())) {
@@ -201,6 +202,7 @@ fn read_value(
 
 impl Item<'_> {
     /// Also checks its length.
+    #[inline]
     fn pay(&self, budget: &mut Budget) -> Result<(), Error> {
         match self {
             Item::String(name)
@@ -225,6 +227,7 @@ impl Item<'_> {
     }
 
     /// What it adds to the size of the value.
+    #[inline]
     fn bytes(&self) -> usize {
         match self {
             Item::String(value) => value.len(),

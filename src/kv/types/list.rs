@@ -296,6 +296,7 @@ pub(in crate::kv) struct ListBuilder {
 }
 
 impl ListBuilder {
+    #[inline]
     pub(in crate::kv) fn push(&mut self, element: &[u8]) {
         self.items.push(element);
         self.chain.push(element);
@@ -337,7 +338,8 @@ impl Chain {
         }
     }
 
-    #[inline]
+    /// As a call, it would keep the summary in memory.
+    #[inline(always)]
     fn push(&mut self, element: &[u8]) {
         let hash = xxh3_64(element);
         self.summary += Summary::element(element.len(), hash);

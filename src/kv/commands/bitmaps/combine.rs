@@ -66,6 +66,15 @@ fn parse<A: Parsed>(args: &Args<'_>) -> Result<A, Error> {
     }
 }
 
+/// The first `len` bytes of a source that zeros follow.
+fn padded(source: Option<Text<'_>>, len: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(len);
+    let parts = source.into_iter().flat_map(|source| source.parts(0..len));
+    parts.for_each(|part| out.extend_from_slice(part));
+    out.resize(len, 0);
+    out
+}
+
 /// Combines each byte of a source with the byte of `out` at its offset.
 fn merge(out: &mut [u8], source: Text<'_>, combine: impl Fn(u8, u8) -> u8) {
     for (out, part) in out.chunks_mut(BLOCK_BYTES).zip(source.parts(0..source.len())) {
@@ -83,20 +92,23 @@ impl Operator {
             source.map_or(0, Text::len)
         });
         let union = |sources: &[Option<Text<'_>>], len: usize| {
-            let mut out = vec![0; len];
-            (sources.iter().flatten()).for_each(|source| merge(&mut out, *source, |a, b| a | b));
+            let mut sources = sources.iter().flatten().copied();
+            let mut out = padded(sources.next(), len);
+            sources.for_each(|source| merge(&mut out, source, |a, b| a | b));
             out
         };
         let mut out = match self {
-            Operator::And => vec![u8::MAX; sources.iter().map(length).min().unwrap_or(0)],
+            Operator::And => padded(*first, sources.iter().map(length).min().unwrap_or(0)),
+            Operator::Xor => padded(*first, len),
             Operator::Or => union(sources, len),
             Operator::Diff | Operator::AndOr => union(others, length(first)),
             Operator::Diff1 => union(others, len),
-            Operator::Xor | Operator::Not | Operator::One => vec![0; len],
+            Operator::Not | Operator::One => vec![0; len],
         };
+        let later = others.iter().flatten();
         match (self, *first) {
-            (Operator::And, _) => all.for_each(|source| merge(&mut out, *source, |a, b| a & b)),
-            (Operator::Xor, _) => all.for_each(|source| merge(&mut out, *source, |a, b| a ^ b)),
+            (Operator::And, _) => later.for_each(|source| merge(&mut out, *source, |a, b| a & b)),
+            (Operator::Xor, _) => later.for_each(|source| merge(&mut out, *source, |a, b| a ^ b)),
             (Operator::One, _) => {
                 let mut seen = vec![0; len];
                 all.for_each(|source| mark_unique(&mut out, &mut seen, *source));

@@ -55,7 +55,7 @@ fn short_run(byte: u8) -> (u8, u8) {
 }
 
 /// The block that starts the body, and its number of registers.
-#[inline]
+#[inline(always)]
 fn first_block(body: &[u8]) -> Option<(&Block, usize)> {
     let block: &Block = body.first_chunk()?;
     let has_long = (block.iter()).fold(false, |found, byte| found | (byte & 0xc0 == LONG_ZEROS));
@@ -88,15 +88,27 @@ pub(super) fn is_valid(mut body: &[u8]) -> bool {
     registers == REGISTERS && body.is_empty()
 }
 
-pub(super) fn histogram(body: &[u8]) -> Histogram {
+pub(super) fn histogram(mut body: &[u8]) -> Histogram {
     // Counting the opcodes needs no branch on their kind, which is unpredictable.
-    let (mut opcodes, mut bytes) = ([0_u32; 256], body.iter());
-    while let Some(&byte) = bytes.next() {
-        if let Some(count) = opcodes.get_mut(usize::from(byte)) {
+    let mut opcodes = [0_u32; 256];
+    let mut count = |byte: &u8| {
+        if let Some(count) = opcodes.get_mut(usize::from(*byte)) {
             *count += 1;
         }
-        if byte & 0xc0 == LONG_ZEROS {
-            bytes.next();
+    };
+    while !body.is_empty() {
+        if let Some((block, _)) = first_block(body) {
+            block.iter().for_each(&mut count);
+            body = body.get(block.len()..).unwrap_or_default();
+            continue;
+        }
+        // This ends after the next opcode that has two bytes.
+        while let Some(byte) = body.split_off_first() {
+            count(byte);
+            if byte & 0xc0 == LONG_ZEROS {
+                body.split_off_first();
+                break;
+            }
         }
     }
     let mut histogram = [0; 64];
