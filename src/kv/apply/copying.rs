@@ -22,14 +22,13 @@ use crate::base::limits::{EXECUTION_MIN_BYTES, LARGE_BYTES, PREFIX_KEYS_MAX};
 use crate::kv::commands::database::SwapDatabases;
 use crate::kv::commands::generic::deletion::Delete;
 use crate::kv::commands::generic::keys::DeletePrefix;
-use crate::kv::commands::import::ImportKeys;
 use crate::kv::keyspace::SHARE_FROM_BYTES;
 use crate::kv::keyspace::notify::EventClass;
 use crate::kv::ops::WriteOp;
 use crate::kv::ops::budget::{BLOCK_BYTES, ELEMENT_MEMORY_BYTES, OUT_OF_RESIDENT_MEMORY, PREPAID_BLOCKS};
 use crate::kv::ops::flags::{
     ADDS_ITEMS, EDITS_MIDDLE, EDITS_PENDING, EDITS_STRING, HASHES_ITEMS, ONLY_REMOVES, PACKED, RENAMES,
-    RETURNS_OLD_VALUE, RETURNS_VALUES, SORTS_ITEMS, UNKNOWN_MEMORY,
+    REPLACES_KEYS, RETURNS_OLD_VALUE, RETURNS_VALUES, SORTS_ITEMS, UNKNOWN_MEMORY,
 };
 use crate::kv::types::Collection;
 use crate::kv::types::stream::{DELIVERY_BYTES, NODE_MAX_BYTES};
@@ -204,7 +203,7 @@ impl Db<'_> {
                 moved_keys.extend(op.scope().keys());
                 // A sorted set has its index too.
                 moved_bytes += 2 * cost.source_bytes as u64;
-            } else if !write.is_base() && !cost.copies() && !write.is::<ImportKeys>() {
+            } else if !write.is_base() && !cost.copies() && !op.has(REPLACES_KEYS) {
                 for key in op.scope().keys() {
                     if moved_keys.contains(key) {
                         later_changes = cost.reach.max(named(&**op)).saturating_add(later_changes);

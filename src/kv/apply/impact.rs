@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::kv::apply::scripts::effects::Effects;
-use crate::kv::commands::import::ImportKeys;
 use crate::kv::commands::strings::SetRange;
 use crate::kv::ops::Operation;
 use crate::kv::ops::flags::{
-    ADDS_NO_DATA, ADDS_RECORDS, CREATES_NO_KEY, KEEPS_DATA, ONLY_REMOVES, OpFlags, RETURNS_VALUES,
+    ADDS_NO_DATA, ADDS_RECORDS, CREATES_NO_KEY, KEEPS_DATA, ONLY_REMOVES, OpFlags, REPLACES_KEYS,
+    RETURNS_VALUES,
 };
 use crate::kv::{Budget, Db, Mutation, STEPS_MAX, Scope, Statement, User};
 
@@ -64,7 +64,7 @@ impl Mutation {
 
     /// Whether its growth in the current state is known without a trial.
     pub(crate) fn has_known_growth(&self) -> bool {
-        self.carries_all() || self.is::<ImportKeys>()
+        self.carries_all() || self.has(REPLACES_KEYS)
     }
 
     /// Whether it only deletes data or schedules its deletion. Such writes are admitted on a full disk.

@@ -70,7 +70,7 @@ operations! {
         // `values` is a series, as `rdb` defines it, and the numbers are its `SeriesSize`.
         229 => V9("IMPORT KEYS") ImportKeys {
             keys: Vec<Bytes>, replace: bool, elements: u64, bytes: u64, values: Bytes
-        } in Scope::Keys(keys);
+        } in Scope::Keys(keys), REPLACES_KEYS;
     }
     reads {}
 }
@@ -123,7 +123,8 @@ impl WriteOp for ImportKeys {
         let values = rdb::restore_series(&self.values, Clock::of(db.read().store()), budget)?;
         let mut skipped = Vec::new();
         for (position, (key, (value, unix_ms))) in self.keys.iter().zip(values).enumerate() {
-            if db.get_for_write(key).is_some() && !self.replace {
+            let exists = db.get_for_write(key).is_some();
+            if exists && !self.replace {
                 skipped.push(integer(position));
                 continue;
             }
@@ -138,7 +139,9 @@ impl WriteOp for ImportKeys {
                     }
                 }
                 (expiry, value) => {
-                    notify_if_replaced(db, key);
+                    if exists {
+                        notify_if_replaced(db, key);
+                    }
                     db.put_value(key, value, Lifetime::until(expiry.flatten()));
                     db.notify(EventClass::Generic, "restore", key);
                 }

@@ -75,6 +75,9 @@ pub(in crate::kv) const HASHES_ITEMS: OpFlags = 1 << 29 | ADDS_ITEMS;
 /// The same, in a sorted set.
 pub(in crate::kv) const SORTS_ITEMS: OpFlags = 1 << 30 | ADDS_ITEMS;
 
+/// It only replaces its keys, whole, with values whose size it carries. Its growth is therefore known.
+pub(in crate::kv) const REPLACES_KEYS: OpFlags = 1 << 31;
+
 /// Returns `flags` if the condition holds, and otherwise none.
 #[inline]
 pub(in crate::kv) fn when(condition: bool, flags: OpFlags) -> OpFlags {

@@ -10,7 +10,6 @@ use crate::kv::commands::collections::position::End;
 use crate::kv::commands::hash_expiry::{HashExpire, HashGetDelete, HashGetExpire, HashPersist, NewExpiry};
 use crate::kv::commands::hashes::{HashDelete, HashIncrement, HashIncrementFloat, HashSet, HashSetIfAbsent};
 use crate::kv::commands::hyperloglogs::MergeDistinct;
-use crate::kv::commands::import::ImportKeys;
 use crate::kv::commands::lists::ListPush;
 use crate::kv::commands::lists::elements::{ListRemove, ListTrim};
 use crate::kv::commands::sets::{SetAdd, SetMove, SetRemove};
@@ -20,7 +19,7 @@ use crate::kv::commands::streams::deletion::{StreamDelete, StreamDeleteEach};
 use crate::kv::commands::streams::entries::StreamTrim;
 use crate::kv::commands::strings::conditional::{DeleteIf, SetIf};
 use crate::kv::commands::strings::counters::{Increment, IncrementFloat};
-use crate::kv::ops::flags::{ADDS_NO_DATA, CREATES_FIRST_KEY, CREATES_SECOND_KEY};
+use crate::kv::ops::flags::{ADDS_NO_DATA, CREATES_FIRST_KEY, CREATES_SECOND_KEY, REPLACES_KEYS};
 use crate::kv::{ExpireCondition, Moment, Mutation, Scope};
 
 /// An element is a field, a member, or an element of a list. A string has one, with the empty name.
@@ -70,7 +69,7 @@ impl<'a> Intent<'a> {
         let stores = creates && !write.has(ADDS_NO_DATA) && !write.is::<MergeDistinct>();
         if deletes || renames && position == 0 {
             Some(Intent::Delete)
-        } else if sets || stores || renames || write.is::<RestoreKey>() || write.is::<ImportKeys>() {
+        } else if sets || stores || renames || write.is::<RestoreKey>() || write.has(REPLACES_KEYS) {
             Some(Intent::Replace)
         } else if write.is::<Persist>() {
             Some(Intent::Expire(None, ExpireCondition::Always))
