@@ -27,8 +27,8 @@ use crate::kv::state::lease::Lease;
 use crate::kv::state::script_cache::CachedScript;
 use crate::kv::state::unconfirmed::{Pop, PopId, split_pop_id};
 use crate::kv::state::view::Database;
-use crate::kv::types::Collection;
 use crate::kv::types::stream::Part;
+use crate::kv::types::{Collection, put_short_entry, short_entry_bytes};
 use crate::kv::{DbIndex, DbSet, FeatureLevel, Import, KEY_MAX_BYTES, Library, Shard, Text, User, View};
 
 impl View {
@@ -338,11 +338,9 @@ fn put_packed(out: &mut Vec<u8>, collection: &Collection) -> &'static [u8] {
             return &[];
         }
     };
-    for (name, value) in table.iter() {
-        put_number(out, (1 + name.len() + value.len()) as u64);
-        out.push(name.len() as u8);
-        out.extend_from_slice(&name);
-        out.extend_from_slice(&value);
+    for entry in table.iter() {
+        put_number(out, short_entry_bytes(entry) as u64);
+        put_short_entry(out, entry);
     }
     &[]
 }

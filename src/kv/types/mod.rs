@@ -49,7 +49,7 @@ pub(super) use packed::{COPIES as PACKED_COPIES, IS_DISABLED as IS_PACKING_DISAB
 pub(crate) use score::Score;
 pub(super) use sorted_set::{Scored, SortedSet};
 pub(super) use summary::ELEMENT_BYTES;
-pub(super) use table::{Entry, Pair, Table, decode_entry};
+pub(super) use table::{Entry, Pair, Table, decode_entry, put_short_entry, short_entry_bytes};
 
 /// The type of a key's value. The discriminants are part of snapshots and of the state hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

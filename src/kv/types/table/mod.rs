@@ -385,8 +385,23 @@ fn short_summary<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Summary {
 }
 
 /// Encodes an entry of a packed table, whose name is never long.
-fn encode_short((name, value): Entry<'_>) -> Vec<u8> {
-    [&[name.len() as u8], &*name, &*value].concat()
+#[inline]
+pub(in crate::kv) fn put_short_entry(out: &mut Vec<u8>, (name, value): Entry<'_>) {
+    out.push(name.len() as u8);
+    out.extend_from_slice(&name);
+    out.extend_from_slice(&value);
+}
+
+/// The length of that encoding.
+#[inline]
+pub(in crate::kv) fn short_entry_bytes((name, value): Entry<'_>) -> usize {
+    1 + name.len() + value.len()
+}
+
+fn encode_short(entry: Entry<'_>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(short_entry_bytes(entry));
+    put_short_entry(&mut out, entry);
+    out
 }
 
 #[inline]
