@@ -177,7 +177,7 @@ impl Loader {
     }
 
     /// Gives a record its final expiry, and splits it into requests.
-    fn split(&self, mut record: Record) -> Vec<Record> {
+    fn split(&self, mut record: Record) -> impl Iterator<Item = Record> + use<> {
         if let Some(ttl) = self.policy.leased_ttl.filter(|_| record.leased) {
             record.expires_at_ms = Some(self.now_ms().saturating_add(ttl.as_millis() as u64));
             record.leased = false;

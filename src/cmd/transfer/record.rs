@@ -147,7 +147,15 @@ impl Record {
 
     /// Like `into_chunks`, but also splits a long string unless it fits into `max_request` with a batch before it. A
     /// string that is over the limit stays whole, to be rejected.
-    pub(super) fn into_requests(self, max_request: usize) -> Vec<Record> {
+    pub(super) fn into_requests(self, max_request: usize) -> impl Iterator<Item = Record> + use<> {
+        let (whole, chunks) = match self.is_plain() {
+            true => (Some(self), Vec::new()),
+            false => (None, self.split(max_request)),
+        };
+        whole.into_iter().chain(chunks)
+    }
+
+    fn split(self, max_request: usize) -> Vec<Record> {
         let fits = self.request_bytes() + 4 * CHUNK_BYTES <= max_request;
         match (self.kind, self.items.as_slice()) {
             (ValueType::String, [value])

@@ -20,6 +20,8 @@ use crate::kv::{Budget, Code, Error};
 /// Older files end without a checksum.
 const CHECKSUM_VERSION: u16 = 5;
 
+const UNSUMMED_MAX_BYTES: usize = 8 << 10;
+
 const TOO_LONG: &str = "key or value outside the size limits";
 const EXPIRING_MEMBERS: &str = "unsupported type 'set with TTLs of members'";
 
@@ -47,7 +49,19 @@ type Events<'a> = &'a mut dyn FnMut(FileEvent<'_>) -> Result<(), Error>;
 /// Takes exactly the file's bytes from `feed`. The checksum is verified after the last event.
 pub(crate) fn read_file(feed: Feed<'_>, events: Events<'_>) -> Result<(), Error> {
     let (mut digest, mut budget) = (CRC.digest(), Budget::unlimited());
-    let mut summed = |buffer: &mut [u8]| feed(buffer).map(|()| digest.update(buffer));
+    // Most reads have a few bytes, for which the checksum is several times slower.
+    let mut unsummed = Vec::with_capacity(UNSUMMED_MAX_BYTES);
+    let mut summed = |buffer: &mut [u8]| {
+        feed(buffer)?;
+        if unsummed.len() + buffer.len() <= UNSUMMED_MAX_BYTES {
+            unsummed.extend_from_slice(buffer);
+        } else {
+            digest.update(&unsummed);
+            digest.update(buffer);
+            unsummed.clear();
+        }
+        Ok(())
+    };
     let mut reader = Reader::of_file(&mut summed, &mut budget);
     let version = version(reader.input.array()?)?;
     let mut file = File {
@@ -62,6 +76,7 @@ pub(crate) fn read_file(feed: Feed<'_>, events: Events<'_>) -> Result<(), Error>
             first => file.section(first, &mut reader, events)?,
         }
     }
+    digest.update(&unsummed);
     let mut sum = [0; 8];
     if version >= CHECKSUM_VERSION {
         feed(&mut sum)?;
