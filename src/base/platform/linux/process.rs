@@ -1,6 +1,7 @@
 //! This process: its clock, statistics, parent and descendants.
 
 use std::ffi::CString;
+use std::io::Read;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
@@ -29,7 +30,9 @@ pub(crate) fn time_with_suspend() -> Duration {
 pub(crate) fn process_stats() -> ProcessStats {
     // Computed once, so that a step of the wall clock does not look like a restart.
     static STARTED: LazyLock<Option<SystemTime>> = LazyLock::new(start_time);
-    let status = fs::read("/proc/self/status").unwrap_or_default();
+    // The file has no size, so `fs::read` would start with a few bytes, and take several more system calls.
+    let mut status = Vec::with_capacity(4096);
+    let _ = fs::File::open("/proc/self/status").and_then(|file| file.take(u64::MAX).read_to_end(&mut status));
     let status = String::from_utf8_lossy(&status);
     ProcessStats {
         resident_bytes: kibibytes_after(&status, "VmRSS:"),
