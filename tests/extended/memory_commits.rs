@@ -138,7 +138,10 @@ fn after_all_voters_are_killed_the_replicas_agree_and_no_revision_repeats() {
     wait_for_page(&cluster, 1, "or else all voters: start node 3,");
     assert_not_ready(&cluster, 1, "crashed while writes were committed in memory");
     assert_eq!(cluster.answering(1).leader, None);
+    cluster.stop(2);
     cluster.restart(3);
+    wait_for_page(&cluster, 1, "or else all voters: check node 2,");
+    cluster.cont(2);
     await_ready(&cluster);
     assert_eq!(cluster.call(2, "GET synced"), Reply::text("yes"));
     put(&mut cluster.client(2), "SET later yes");
