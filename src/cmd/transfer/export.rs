@@ -272,13 +272,8 @@ fn to_file(source: &mut Source<'_>, format: Option<Format>, out: impl Write + Is
 fn write_lines(source: &mut Source<'_>, mut out: impl Write, counter: &ProgressBar) -> Result<usize> {
     let libraries = source.read_each(Source::read, &mut |record| {
         counter.inc(u64::from(!record.more));
-        if record.is_plain() {
-            return Ok(jsonl::write(&record, &mut out)?);
-        }
-        let chunks = record.into_chunks();
-        Ok(chunks
-            .iter()
-            .try_for_each(|chunk| jsonl::write(chunk, &mut out))?)
+        let mut chunks = record.into_chunks();
+        Ok(chunks.try_for_each(|chunk| jsonl::write(&chunk, &mut out))?)
     })?;
     libraries
         .iter()
@@ -331,8 +326,8 @@ fn to_server(source: &mut Source<'_>, url: &Url, arguments: &Arguments) -> Resul
         counter.inc(u64::from(!record.more));
         record.shift_expiries(skew_ms);
         let database = url.database().unwrap_or(record.database);
-        let chunks = Record { database, ..record }.into_chunks();
-        chunks.iter().try_for_each(|chunk| writer.write(chunk))
+        let mut chunks = Record { database, ..record }.into_chunks();
+        chunks.try_for_each(|chunk| writer.write(&chunk))
     });
     let result = result.and_then(|libraries| writer.flush().and_then(|()| writer.load_libraries(&libraries)));
     counter.finish_and_clear();

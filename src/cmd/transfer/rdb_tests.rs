@@ -148,7 +148,7 @@ fn a_large_key_travels_in_chunks() {
     let field = |n: u32| [Bytes::from(n.to_string()), Bytes::from(vec![n as u8; 50_000])];
     let mut hash = Record::new("h".into(), ValueType::Hash, (0..200).flat_map(field).collect());
     hash.field_expiries.insert("199".into(), 1 << 42);
-    let chunks = hash.into_chunks();
+    let chunks = Vec::from_iter(hash.into_chunks());
     assert!(chunks.len() == 100 && read(write(&chunks, &[])).unwrap().0 == chunks);
 }
 

@@ -124,10 +124,15 @@ impl Record {
     }
 
     /// Splits this record into one or more of about `CHUNK_BYTES`.
-    pub(super) fn into_chunks(mut self) -> Vec<Record> {
-        if self.is_plain() {
-            return vec![self];
-        }
+    pub(super) fn into_chunks(self) -> impl Iterator<Item = Record> {
+        let (whole, chunks) = match self.is_plain() {
+            true => (Some(self), Vec::new()),
+            false => (None, self.split()),
+        };
+        whole.into_iter().chain(chunks)
+    }
+
+    fn split(mut self) -> Vec<Record> {
         let width = self.width();
         let (items, expiries, parts) = (
             take(&mut self.items),
@@ -147,28 +152,15 @@ impl Record {
 
     /// Like `into_chunks`, but also splits a long string unless it fits into `max_request` with a batch before it. A
     /// string that is over the limit stays whole, to be rejected.
-    pub(super) fn into_requests(self, max_request: usize) -> impl Iterator<Item = Record> + use<> {
-        let (whole, chunks) = match self.is_plain() {
-            true => (Some(self), Vec::new()),
-            false => (None, self.split(max_request)),
-        };
-        whole.into_iter().chain(chunks)
-    }
-
-    fn split(self, max_request: usize) -> Vec<Record> {
-        let fits = self.request_bytes() + 4 * CHUNK_BYTES <= max_request;
-        match (self.kind, self.items.as_slice()) {
-            (ValueType::String, [value])
-                if !fits && (CHUNK_BYTES..=SizeLimits::LATEST.value_bytes).contains(&value.len()) =>
-            {
-                let items = value
-                    .chunks(CHUNK_BYTES)
-                    .map(|part| value.slice_ref(part))
-                    .collect();
-                Record { items, ..self }.into_chunks()
-            }
-            _ => self.into_chunks(),
+    pub(super) fn into_requests(mut self, max_request: usize) -> impl Iterator<Item = Record> {
+        if let (ValueType::String, [value]) = (self.kind, self.items.as_slice())
+            && (CHUNK_BYTES..=SizeLimits::LATEST.value_bytes).contains(&value.len())
+            && self.request_bytes() + 4 * CHUNK_BYTES > max_request
+        {
+            let parts = value.chunks(CHUNK_BYTES);
+            self.items = parts.map(|part| value.slice_ref(part)).collect();
         }
+        self.into_chunks()
     }
 
     /// An upper bound on the size of each request that writes this record.

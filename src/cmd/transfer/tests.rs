@@ -44,7 +44,7 @@ fn every_type_round_trips_in_chunks_with_binary_data() {
             expires_at_ms: Some(1 << 42),
             ..Record::new(binary.clone(), kind, items.clone())
         };
-        let (chunks, mut text) = (record.into_chunks(), Vec::new());
+        let (chunks, mut text) = (Vec::from_iter(record.into_chunks()), Vec::new());
         chunks
             .iter()
             .for_each(|chunk| jsonl::write(chunk, &mut text).unwrap());
